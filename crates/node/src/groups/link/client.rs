@@ -59,8 +59,8 @@ struct Sessions {
 pub(crate) struct RemoteSession {
     link: Arc<Link>,
     session: u64,
-    /// False if the client itself disconnected.
-    interrupted: bool,
+    /// The client's connection broke.
+    disconnected: bool,
 }
 
 impl RemoteSession {
@@ -68,13 +68,13 @@ impl RemoteSession {
         Self {
             link,
             session,
-            interrupted: true,
+            disconnected: false,
         }
     }
 
     /// Ends the session because the client's connection broke. Its reserved messages count as failed.
     pub(crate) fn disconnect(mut self) {
-        self.interrupted = false;
+        self.disconnected = true;
     }
 
     pub(crate) fn send(&self, up: LegRequest) {
@@ -83,7 +83,7 @@ impl RemoteSession {
         let _ = self.link.requests.send(pb::SessionUp {
             session: self.session,
             up,
-            interrupted: false,
+            disconnected: false,
         });
     }
 }
@@ -96,7 +96,7 @@ impl Drop for RemoteSession {
         let _ = self.link.requests.send(pb::SessionUp {
             session: self.session,
             up: None,
-            interrupted: self.interrupted,
+            disconnected: self.disconnected,
         });
     }
 }

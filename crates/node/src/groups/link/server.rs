@@ -81,7 +81,7 @@ impl Sessions {
     fn handle(&mut self, message: pb::SessionUp) {
         let Some(up) = message.up else {
             if let Some(Some(leg)) = self.all.remove(&message.session)
-                && !message.interrupted
+                && message.disconnected
             {
                 leg.disconnect();
             }
