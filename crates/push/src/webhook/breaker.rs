@@ -49,6 +49,8 @@ pub(crate) enum FailureKind {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Failure {
     pub(crate) job: JobId,
+    /// When the request was sent.
+    pub(crate) sent: Instant,
     /// Whether an earlier failure has been counted against it.
     pub(crate) is_retry: bool,
     pub(crate) kind: FailureKind,
@@ -71,7 +73,8 @@ pub(crate) enum Permission {
 
 #[derive(Debug, Default)]
 pub(crate) struct CircuitBreaker {
-    successes: u64,
+    /// When the newest successful request was sent. One that was in flight when an outage began proves nothing.
+    newest_success: Option<Instant>,
     /// The messages that have failed since the last success. Cleared when the breaker opens.
     failing: BTreeSet<JobId>,
     history: BTreeMap<JobId, History>,
@@ -90,8 +93,7 @@ pub(crate) struct CircuitBreaker {
 struct History {
     failures: u32,
     separations: u32,
-    /// The breaker's count of successes, and the time, at the last failure.
-    successes: u64,
+    /// The time of the last failure.
     last: Instant,
 }
 
@@ -164,8 +166,8 @@ impl CircuitBreaker {
     }
 
     /// Records that the receiver works, and closes the breaker.
-    pub(crate) fn record_success(&mut self, job: JobId) {
-        self.successes += 1;
+    pub(crate) fn record_success(&mut self, job: JobId, sent: Instant) {
+        self.newest_success = self.newest_success.max(Some(sent));
         self.history.remove(&job);
         self.failing.clear();
         self.outage = None;
@@ -182,13 +184,14 @@ impl CircuitBreaker {
     ) -> Option<Duration> {
         let Failure {
             job,
+            sent,
             is_retry,
             kind,
             retry_after,
             done,
         } = failure;
         if kind == FailureKind::Declined {
-            self.record_success(job);
+            self.record_success(job, sent);
             return None;
         }
         let (failures, is_at_fault) = self.update_history(job, now);
@@ -233,7 +236,6 @@ impl CircuitBreaker {
     /// Adds a failure to the history. Returns how often the message has failed on this node, and whether it
     /// keeps failing while others succeed.
     fn update_history(&mut self, job: JobId, now: Instant) -> (u32, bool) {
-        let successes = self.successes;
         if self.history.len() >= HISTORY_MAX && !self.history.contains_key(&job) {
             // Evicting recent entries would let a long cycle of failing messages escape for ever.
             self.history.retain(|_, it| now < it.last + OUTAGE_GAP);
@@ -244,10 +246,9 @@ impl CircuitBreaker {
         let history = self.history.entry(job).or_insert(History {
             failures: 0,
             separations: 0,
-            successes,
             last: now,
         });
-        let is_separated = std::mem::replace(&mut history.successes, successes) != successes;
+        let is_separated = self.newest_success > Some(history.last);
         history.failures = history.failures.saturating_add(1);
         history.separations += u32::from(is_separated);
         history.last = now;

@@ -268,7 +268,7 @@ impl QueueWorker {
                 release(Duration::ZERO, Order::Own)
             }
             outcome => {
-                self.settlement_for(message.job, message.failures > 0, outcome)
+                self.settlement_for(message.job, started, message.failures > 0, outcome)
                     .await
             }
         };
@@ -281,10 +281,16 @@ impl QueueWorker {
     }
 
     /// Records the outcome of a delivery and decides how to settle the message.
-    async fn settlement_for(&self, job: JobId, is_retry: bool, outcome: DeliveryOutcome) -> End {
+    async fn settlement_for(
+        &self,
+        job: JobId,
+        sent: Instant,
+        is_retry: bool,
+        outcome: DeliveryOutcome,
+    ) -> End {
         let (core, queue) = (&self.shared.core, &self.queue);
         if outcome == DeliveryOutcome::Done {
-            self.record_success(job);
+            self.record_success(job, sent);
             return End::Done;
         }
         // A follower may not have applied an acknowledged change of the consumer yet.
@@ -305,13 +311,14 @@ impl QueueWorker {
         match outcome {
             DeliveryOutcome::Done => End::Done,
             DeliveryOutcome::Rejected { error } => {
-                self.record_success(job);
+                self.record_success(job, sent);
                 End::Dead { error }
             }
             DeliveryOutcome::Failed { error, pause, kind } => {
                 *self.last_error.lock() = Some(error.clone());
                 let failure = Failure {
                     job,
+                    sent,
                     is_retry,
                     kind,
                     retry_after: pause,
@@ -351,8 +358,8 @@ impl QueueWorker {
         }
     }
 
-    fn record_success(&self, job: JobId) {
-        self.breaker.lock().record_success(job);
+    fn record_success(&self, job: JobId, sent: Instant) {
+        self.breaker.lock().record_success(job, sent);
         if self.last_error.lock().take().is_some() {
             self.recovered.notify_one();
         }

@@ -27,6 +27,7 @@ impl Fixture {
     fn counts(&mut self, job: u64, kind: FailureKind, second: u64) -> bool {
         let failure = Failure {
             job: JobId(job),
+            sent: self.at(second),
             is_retry: self.counted.contains(&job),
             kind,
             retry_after: None,
@@ -84,7 +85,7 @@ fn other_failures_count_until_five_messages_open_the_breaker() {
     assert!((0..20).all(|_| it.counts(0, ServerError, 0)));
     assert!((1..5).all(|job| it.counts(job, ServerError, 0)));
     assert!((5..20).all(|job| !it.counts(job, ServerError, 0)));
-    it.breaker.record_success(JobId(99));
+    it.breaker.record_success(JobId(99), it.at(0));
     assert_eq!(it.breaker.permission(it.at(0)), Permission::All);
 }
 
@@ -92,7 +93,7 @@ fn other_failures_count_until_five_messages_open_the_breaker() {
 fn a_message_that_keeps_failing_between_successes_uses_up_its_retries() {
     let mut it = Fixture::new(DAY);
     let counted = [0, 1, 2, 3].map(|second| {
-        it.breaker.record_success(JobId(99));
+        it.breaker.record_success(JobId(99), it.at(second));
         it.counts(1, Unavailable, second)
     });
     assert_eq!(counted, [false, false, true, true]);
@@ -148,4 +149,13 @@ fn trials_take_untried_messages_from_both_ends_and_then_rotate_through_the_other
         chosen.iter().map(|(job, _)| job.0).collect::<Vec<_>>(),
         [5, 3, 4, 2, 0]
     );
+}
+
+#[test]
+fn requests_that_finish_during_a_graceful_shutdown_are_no_evidence() {
+    let mut it = Fixture::new(DAY);
+    for second in 1..10 {
+        assert!(!it.counts(1, Unavailable, second));
+        it.breaker.record_success(JobId(100 + second), it.at(0));
+    }
 }
