@@ -225,10 +225,15 @@ impl LocalQueues {
         }
     }
 
-    /// Waits until the budget has room for a response of this size.
+    /// Waits until the budget has room for a response of this size. Leases run meanwhile, so a wait is an incident.
     pub async fn reserve_memory(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
         let kib = u32::try_from(bytes / 1024 + 1).unwrap_or(RESPONSES_KIB_MAX);
-        let permit = Arc::clone(&self.0.responses).acquire_many_owned(kib.min(RESPONSES_KIB_MAX));
+        let kib = kib.min(RESPONSES_KIB_MAX);
+        if let Ok(permit) = Arc::clone(&self.0.responses).try_acquire_many_owned(kib) {
+            return Ok(permit);
+        }
+        self.report_incident();
+        let permit = Arc::clone(&self.0.responses).acquire_many_owned(kib);
         permit.await.map_err(|_| Problem::unexpected())
     }
 
