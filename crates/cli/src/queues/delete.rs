@@ -19,14 +19,19 @@ use crate::{
     output::{message_count, print},
 };
 
-/// How often the deletion restarts because new messages arrived.
+/// How often a deletion with `--yes` restarts because new messages arrived.
 const RETRIES: u64 = 5;
 
 pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Result<(), Failure> {
     let (client, name) = (args.connect()?, queue_name(name)?);
-    let queue = client
-        .call(&ShowQueue::request(name.clone(), ()))?
-        .parse()?;
+    let show = ShowQueue::request(name.clone(), ());
+    let mut queue = client.call(&show)?.parse()?;
+    let mut selection = None;
+    // Selected before the prompt, so that only the messages that the operator confirms are deleted.
+    if backlog(&queue) > 0 && queue.managed && !confirm.dry_run {
+        selection = Some(select(&client, &name)?);
+        queue = client.call(&show)?.parse()?;
+    }
     let messages = backlog(&queue);
     if messages > 0 || confirm.dry_run {
         check_deletable(&client, &queue)?;
@@ -39,12 +44,15 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
             return Ok(());
         }
     }
-    let deleted = match messages {
-        0 => client
+    let deleted = match selection {
+        None => client
             .call(&DeleteQueue::request(name.clone(), ()))
             .map(|_| 0)
             .map_err(ClientError::into_write_failure)?,
-        _ => delete_with_messages(&client, &name)?,
+        Some(selection) => {
+            let retries = if confirm.yes { RETRIES } else { 0 };
+            delete_with_messages(&client, &name, selection, messages, retries)?
+        }
     };
     print(&format!(
         "deleted queue {name} and {}\n",
@@ -79,16 +87,22 @@ fn check_deletable(client: &Client, queue: &Queue) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the number of messages that were deleted with the queue.
-fn delete_with_messages(client: &Client, name: &TubeName) -> Result<u64, Failure> {
-    let (mut messages, mut retries) = (0, RETRIES);
+fn select(client: &Client, name: &TubeName) -> Result<String, Failure> {
     let select = SelectMessages::request(name.clone(), select_all(None));
+    Ok(client.call(&select)?.parse()?.selection)
+}
+
+/// Returns the number of messages that were deleted with the queue.
+fn delete_with_messages(
+    client: &Client,
+    name: &TubeName,
+    selection: String,
+    mut messages: u64,
+    mut retries: u64,
+) -> Result<u64, Failure> {
     let mut delete = DeleteQueue::request(name.clone(), ());
+    delete.query.selection = Some(selection);
     loop {
-        // Counted again, because the confirmation may have taken a while.
-        let queue = client.queue(name.as_str())?;
-        messages = queue.as_ref().map_or(0, backlog).max(messages);
-        delete.query.selection = Some(client.call(&select)?.parse()?.selection);
         let error = loop {
             let Err(error) = client.call(&delete) else {
                 return Ok(messages);
@@ -104,5 +118,8 @@ fn delete_with_messages(client: &Client, name: &TubeName) -> Result<u64, Failure
             return Err(error.into_write_failure());
         }
         retries -= 1;
+        delete.query.selection = Some(select(client, name)?);
+        let queue = client.queue(name.as_str())?;
+        messages = queue.as_ref().map_or(0, backlog).max(messages);
     }
 }
