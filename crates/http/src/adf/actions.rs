@@ -31,7 +31,8 @@ pub(super) struct Delivery {
 /// The words of a problem for people who know nothing of the HTTP API.
 pub(super) fn words(problem: &Problem, queue: &TubeName) -> String {
     match problem.code() {
-        Code::QueueNotFound => {
+        // While a name is being reassigned, the detail has no advice for HTTP clients and explains that.
+        Code::QueueNotFound if problem.reason() != problem.detail() => {
             format!("there is no queue {queue}: createqueue or a push makes it")
         }
         _ => problem.detail().to_owned(),

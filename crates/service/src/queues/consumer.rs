@@ -7,7 +7,7 @@ use trellis_api::{
     fields::within,
     routes,
 };
-use trellis_push::{Consumer as StoredConsumer, Kind, Notes, Secret};
+use trellis_push::{Consumer as StoredConsumer, Kind, Notes, Schedule, Secret};
 use trellis_queue::managed::Policy;
 use trellis_types::TubeName;
 
@@ -97,6 +97,8 @@ pub(crate) async fn rotate_secret(
     let fresh = new_secret(cx, "rotate", &queue)?;
     let mut secret = fresh.clone();
     let changed = change(cx.local, &queue, |notes, _| {
+        // A conflict repeats this, and the original may be gone by then.
+        secret = fresh.clone();
         let consumer = notes.consumer.as_mut();
         let consumer = consumer.filter(|consumer| consumer.kind == Kind::Url);
         let consumer = consumer.ok_or_else(|| {
@@ -184,6 +186,27 @@ pub(crate) async fn put_schedule_queue(
     });
     changed.await?;
     Ok(generated)
+}
+
+/// Lets the scheduler delete a schedule's own queue once it is unused. Earlier releases did not mark these queues.
+pub(crate) async fn mark_schedule_queue(
+    local: &LocalQueues,
+    own_queue: &TubeName,
+    schedule: Option<&Schedule>,
+) -> Result<(), Problem> {
+    if schedule.is_none_or(|schedule| schedule.queue != own_queue.as_str()) {
+        return Ok(());
+    }
+    let marked = change(local, own_queue, |notes, _| {
+        notes.of_schedule = true;
+        Ok(())
+    });
+    match marked.await {
+        Err(problem) if !matches!(problem.code(), Code::QueueNotFound | Code::QueueClosed) => {
+            Err(problem)
+        }
+        _ => Ok(()),
+    }
 }
 
 fn new_secret(cx: &Context<'_>, kind: &str, queue: &TubeName) -> Result<Secret, Problem> {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use http::StatusCode;
+use http::{Method, StatusCode};
 use tokio::time::sleep;
 use trellis_api::{Code, Params, Problem, RawResponse, routes::OperationId};
 use trellis_types::{GroupId, TubeName};
@@ -87,6 +87,14 @@ impl Call<'_> {
         let guard = LeaseGuard::new(self.cx.local, self.id == OperationId::PullMessages);
         let response = link::receive_response(self.cx.local, incoming).await?;
         guard.disarm();
+        // A group of feature level 2 returns no body for a route that it lacks.
+        if response.status() == StatusCode::NOT_FOUND
+            && response.body().is_empty()
+            && self.cx.raw.method != Method::HEAD
+        {
+            let detail = format!("group {group} runs an older version without this endpoint");
+            return Ok((Problem::new(Code::RouteNotFound, detail).into(), version));
+        }
         Ok((response, version))
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     error::command_problem,
     idempotency::lenient_request_id,
     local::LocalQueues,
-    queues::consumer::{check_exists, check_url, put_schedule_queue},
+    queues::consumer::{check_exists, check_url, mark_schedule_queue, put_schedule_queue},
     queues::settings::ATTEMPTS_MAX,
 };
 
@@ -32,7 +32,7 @@ pub(crate) async fn put(
         precondition,
         query,
         body,
-        ..
+        idempotency_key,
     } = request;
     let push = cx.local.push()?;
     let now = push.now();
@@ -43,10 +43,16 @@ pub(crate) async fn put(
         Err(problem) => return Err(problem),
     };
     let version = previous.as_ref().map_or(0, |(_, version)| *version);
-    if let Some((previous, _)) = previous {
-        schedule.replace(previous);
+    let previous = previous.map(|(previous, _)| previous);
+    if let Some(previous) = &previous {
+        schedule.replace(previous.clone());
     }
-    if schedule.next.is_none() {
+    // A one-time schedule may have run before its request is retried.
+    let is_retry = idempotency_key.is_some()
+        && previous
+            .as_ref()
+            .is_some_and(|it| it.timing == schedule.timing);
+    if schedule.next.is_none() && !is_retry {
         return Err(Problem::new(Code::BadSchedule, "that moment is over").with_field("at"));
     }
     precondition.check(version)?;
@@ -72,7 +78,15 @@ pub(crate) async fn put(
     push.begin().await.map_err(command_problem)?;
     let secret = match &body.url {
         Some(url) => put_schedule_queue(cx, &queue, url, version == 0).await?,
-        None => None,
+        None => {
+            if previous
+                .as_ref()
+                .is_some_and(|it| it.queue != schedule.queue)
+            {
+                mark_schedule_queue(cx.local, &own_queue(&name)?, previous.as_ref()).await?;
+            }
+            None
+        }
     };
     let save = |version, schedule: &StoredSchedule| {
         cx.local.replace_document(
@@ -85,11 +99,18 @@ pub(crate) async fn put(
     match save(version, &schedule).await {
         // The schedule has just run. Its URL is changed already, so the rest must follow.
         Err(problem) if problem.code() == Code::Conflict && body.url.is_some() && version != 0 => {
-            let (previous, version) = find(cx.local, &name).await?;
-            if previous.timing == schedule.timing {
-                schedule.next = previous.next;
+            let (current, version) = find(cx.local, &name).await?;
+            let has_only_run = previous.is_some_and(|mut previous| {
+                (previous.next, previous.last) = (current.next, current.last.clone());
+                previous == current
+            });
+            if !has_only_run {
+                precondition.check(version)?;
             }
-            schedule.last = previous.last;
+            if current.timing == schedule.timing {
+                schedule.next = current.next;
+            }
+            schedule.last = current.last;
             save(version, &schedule).await?;
         }
         saved => saved?,
@@ -125,11 +146,15 @@ fn parse(
         }
     };
     let bad = |error: BadTiming| {
-        Problem::new(Code::BadSchedule, error.to_string()).with_field(match error {
-            BadTiming::Cron(..) | BadTiming::TooLong(_) | BadTiming::Never(_) => "cron",
-            BadTiming::Zone(_) => "zone",
-            BadTiming::At(_) => "at",
-        })
+        let problem = Problem::new(Code::BadSchedule, error.to_string());
+        match error {
+            BadTiming::Cron(..) | BadTiming::TooLong(_) | BadTiming::Never(_) => {
+                problem.with_field("cron")
+            }
+            BadTiming::Zone(_) => problem.with_field("zone"),
+            // Released clients take this code with the field `at` to mean that the time has passed.
+            BadTiming::At(_) => problem,
+        }
     };
     let timing = timing.map_err(bad)?;
     let queue = match (&new.queue, &new.url) {
@@ -167,10 +192,11 @@ pub(crate) async fn delete(
         ..
     } = request;
     let (schedule, version) = find(cx.local, &name).await?;
+    let own = own_queue(&name)?;
+    mark_schedule_queue(cx.local, &own, Some(&schedule)).await?;
     cx.local
         .replace_document(DocumentKind::Schedule, &name, version, None)
         .await?;
-    let own = own_queue(&name)?;
     if schedule.queue == own.as_str() {
         let command = DropQueue {
             tube: own,

@@ -121,3 +121,19 @@ fn errors_are_the_same_in_every_group() {
         assert_eq!(group.call_raw(&Caller::node(), &invalid_name).status(), 400);
     }
 }
+
+/// `trellis apply` skips a schedule whose time has passed, and recognizes it by the field.
+#[test]
+fn an_invalid_time_is_not_reported_as_a_past_one() {
+    let group = Group::start();
+    group.create_queue("q");
+    for (at, field) in [("2020-01-04T09:00:00Z", Some("at")), ("tomorrow", None)] {
+        let schedule = body(json!({"queue": "q", "at": at}));
+        let request = PutSchedule::request(ScheduleName("s".to_owned()), schedule);
+        let problem = group.call(request).expect_err("refused");
+        assert_eq!(
+            (problem.code_name(), problem.field()),
+            ("bad_schedule", field)
+        );
+    }
+}
