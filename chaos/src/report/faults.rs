@@ -96,6 +96,7 @@ pub(super) const FAULTS: &[Entry] = &[
     tried(55, "one of several groups without a majority", &["six_nodes_are_one_queue_and_one_group_lives_without_the_other"]),
     tried(56, "kill -9 of a node that serves clients of another group", &[]),
     tried(57, "a tube placed in another group under load", &[]),
+    tried(58, "the memory limit is reached", &["a_full_cluster_refuses_all_growth_and_can_be_drained"]),
 ];
 
 #[cfg(test)]
@@ -126,7 +127,7 @@ mod tests {
         // The code names faults by number, so none moves up when one goes.
         let gone = [26];
         let numbers: Vec<u32> = FAULTS.iter().map(|fault| fault.number).collect();
-        let all = (1..=57).filter(|number| !gone.contains(number));
+        let all = (1..=58).filter(|number| !gone.contains(number));
         assert_eq!(numbers, all.collect::<Vec<_>>());
         // Tried by chaos or the disk stories only.
         let elsewhere = [14, 17, 36, 54, 56, 57];

@@ -69,6 +69,7 @@ fn pull(wait: u32, request: Option<u64>) -> Command {
         lease: true,
         request: request.map(|name| Request {
             hash: [name, name],
+            scoped: None,
             fingerprint: 0,
         }),
         only: None,

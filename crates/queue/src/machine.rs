@@ -149,6 +149,8 @@ struct Counts {
     queues: u64,
     /// What attributes, memos and documents weigh, in ready jobs.
     extras: u64,
+    /// The memory of managed state. It replaces `extras` from feature level 3.
+    managed_bytes: u64,
 }
 
 impl Machine {

@@ -132,6 +132,10 @@ pub const ROUTING_RULES_MAX: usize = 1_000;
 /// Jobs in the whole cluster: what a 64 GiB node holds as headers (about 200 bytes each).
 pub const JOBS_MAX_DEFAULT: u64 = 200_000_000;
 
+/// The memory budget of one job, whose body is on disk: about 200 bytes, plus its share of a tube (550 bytes for seven
+/// jobs). The job limit times this is the limit of all replicated state. A constant of the feature level.
+pub const JOB_MEMORY_BYTES: u64 = 320;
+
 /// Body bytes in the whole cluster: 1 TiB.
 pub const JOB_BYTES_MAX_DEFAULT: u64 = 1 << 40;
 

@@ -159,6 +159,12 @@ pub(super) fn why_refused(
     bounds: Bounds,
 ) -> Option<String> {
     if !server.puts_refused {
+        let consensus = state.consensus.get();
+        if consensus.is_some_and(|it| it.with_machine(trellis_queue::Machine::is_memory_full)) {
+            return Some(
+                "memory: jobs and managed queues use all that the smallest member has".to_owned(),
+            );
+        }
         // Before the start there is no bound and no job.
         return (bounds != Bounds::default()).then(|| bounds.reached_by(server))?;
     }

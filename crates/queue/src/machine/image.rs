@@ -333,6 +333,7 @@ impl Loading {
             }
         }
         machine.jobs = jobs;
+        machine.count_memory();
         if planted(Bug::TtrNotInSnapshot) {
             machine.due.ttr.clear();
         }

@@ -80,6 +80,7 @@ impl Machine {
             tube.total_jobs = tube.total_jobs.saturating_add(1);
             tube.bytes = tube.bytes.saturating_add(u64::from(body_bytes));
         }
+        self.resize(0, self.reservation_in(tube));
         let order = self.sent(tube, id, new.order, body_bytes);
 
         let job = Job {
@@ -127,6 +128,7 @@ impl Machine {
             // Behind the last one stands the first number of the next group, which is no job.
             && self.meta.next_job & limits::JOB_ID_MAX != 0
             && self.jobs.len() < self.meta.jobs_max
+            && self.has_memory_for_job()
             && bytes <= self.meta.job_bytes_max
     }
 }

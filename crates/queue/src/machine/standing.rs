@@ -87,6 +87,7 @@ impl Machine {
             is_queue = tube.managed.is_some();
         }
         if is_queue {
+            self.resize(self.reservation_in(tube), 0);
             self.drop_attributes(id);
         }
         self.unseen.remove(&id);

@@ -140,6 +140,8 @@ pub enum DedupMode {
 pub struct Request {
     /// Of who asks, and what he calls it.
     pub hash: [u64; 2],
+    /// The hash of the key together with the caller's identity. It replaces `hash` from feature level 3.
+    pub scoped: Option<[u64; 2]>,
     /// Of what is asked: the same name must mean the same.
     pub fingerprint: u64,
 }

@@ -281,6 +281,8 @@ pub struct Death {
     pub at: Timestamp,
     /// After how many failures.
     pub failures: u32,
+    /// The number of its last delivery in that queue; 0 if it died below feature level 3.
+    pub attempt: u32,
 }
 
 /// Why a message died.

@@ -99,6 +99,8 @@ pub(super) struct Cluster {
     pub(super) initial: Vec<String>,
     pub(super) join: Vec<String>,
     pub(super) lease: Duration,
+    /// The job limit that the next process reports for its memory.
+    pub(super) jobs_max: u64,
     /// Millionths by which its monotonic clock is fast.
     pub(super) drift_ppm: i64,
     /// Milliseconds by which its wall clock is ahead.
@@ -205,7 +207,7 @@ impl Cluster {
                 initial_members: self.initial.iter().map(seed).collect(),
                 join: self.join.iter().map(|name| address(name)).collect(),
                 disk_mark: DiskMark::default(),
-                jobs_max: trellis_types::limits::JOBS_MAX_DEFAULT,
+                jobs_max: self.jobs_max,
             },
             version: "0.0.0-sim".to_owned(),
         }

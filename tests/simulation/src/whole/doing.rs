@@ -17,6 +17,7 @@ pub(super) enum Undo {
     Links(Vec<(u32, u32)>),
     Weather(Vec<(u32, u32)>),
     Disk,
+    Memory,
     Hurry,
     Nothing,
 }

@@ -31,6 +31,8 @@ pub(super) enum Fault {
     FailedSync,
     /// A volume is nearly full.
     FullDisk,
+    /// A node restarts with so little memory that the cluster refuses to grow.
+    LowMemory,
     /// A wall clock jumps.
     WallStep,
     /// Everybody takes snapshots, and purges more than others have.
@@ -55,7 +57,7 @@ pub(super) enum Fault {
 }
 
 /// How often each is drawn, and its number in the list of faults.
-const FAULTS: [(Fault, u32, u32, &str); 24] = [
+const FAULTS: [(Fault, u32, u32, &str); 25] = [
     (Fault::Kill, 10, 1, "kill"),
     (Fault::KillTwo, 2, 5, "kill two"),
     (Fault::PowerCut, 6, 32, "power cut"),
@@ -70,6 +72,7 @@ const FAULTS: [(Fault, u32, u32, &str); 24] = [
     (Fault::HungDisk, 4, 28, "hung disk"),
     (Fault::FailedSync, 4, 27, "failed sync"),
     (Fault::FullDisk, 2, 30, "full disk"),
+    (Fault::LowMemory, 4, 58, "low memory"),
     (Fault::WallStep, 4, 23, "wall clock step"),
     (Fault::Snapshots, 7, 45, "snapshots"),
     (Fault::Transfer, 4, 8, "transfer"),

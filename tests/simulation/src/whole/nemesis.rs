@@ -263,6 +263,11 @@ impl Nemesis {
                 world.houses[victim].folder.disk.fill(true);
                 (vec![victim], long, Undo::Disk)
             }
+            Fault::LowMemory => {
+                let jobs_max = self.random.random_range(250..600);
+                restart_with_memory(world, victim, jobs_max);
+                (vec![victim], long + 3_000, Undo::Memory)
+            }
             Fault::WallStep => {
                 let victim = *self.wild.get_or_insert(victim);
                 // Forward only: one that is behind wins a cold start of two, as their lower median, and
@@ -461,6 +466,11 @@ impl Nemesis {
                     world.start(*place);
                 }
             }
+            Undo::Memory => {
+                for place in &houses {
+                    restart_with_memory(world, *place, trellis_types::limits::JOBS_MAX_DEFAULT);
+                }
+            }
             Undo::Hurry => {
                 for place in &houses {
                     world.houses[*place].folder.disk.hurry(false);
@@ -486,6 +496,19 @@ impl Nemesis {
             *self.done.entry(fault.number()).or_default() += 1;
             world.tell(fault.number(), "it took effect", &houses, Stage::Once, true);
         }
+    }
+}
+
+/// A node reads its memory limit at startup. One that is down gets the new limit when it is started again.
+fn restart_with_memory(world: &mut World, place: usize, jobs_max: u64) {
+    world.houses[place].jobs_max = jobs_max;
+    if world.houses[place].life.is_some() {
+        let (number, name) = (Fault::Kill.number(), Fault::Kill.name());
+        world.tell(number, name, &[place], Stage::Begin, false);
+        let unsynced = world.houses[place].folder.log.unsynced();
+        world.kill(place, true, unsynced);
+        world.start(place);
+        world.tell(number, name, &[place], Stage::End, false);
     }
 }
 

@@ -98,6 +98,7 @@ impl World {
             initial,
             join,
             lease: self.lease,
+            jobs_max: trellis_types::limits::JOBS_MAX_DEFAULT,
             drift_ppm,
             wall_offset: Arc::new(AtomicI64::new(wall)),
             frozen: false,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use trellis_types::JobId;
 
+use super::memory::Purpose;
 use super::{
     super::{
         Machine,
@@ -88,6 +89,16 @@ impl Machine {
                 *messages = messages.saturating_add(1);
                 *bytes = bytes.saturating_add(job.body_bytes.into());
             }
+        }
+        // Jobs of a plain tube have reserved no memory for their failures.
+        let reserved = added.iter().map(|(target, (messages, _))| {
+            let more = self
+                .reservation_in(*target)
+                .saturating_sub(self.reservation_in(queue));
+            messages.saturating_mul(more)
+        });
+        if !self.has_bytes(reserved.fold(0, u64::saturating_add), Purpose::Growth) {
+            return Err(Refusal::MemoryFull);
         }
         added
             .into_iter()

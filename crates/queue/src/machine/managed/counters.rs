@@ -5,7 +5,10 @@ use trellis_types::{
     seeded::{Bug, planted},
 };
 
-use super::super::{Machine, due::Due};
+use super::{
+    super::{Machine, due::Due},
+    memory::{Purpose, step_bytes},
+};
 use crate::{
     Key, TubeId,
     managed::{Rate, Span, Step, Totals},
@@ -36,13 +39,17 @@ impl Machine {
                 return;
             }
             self.touch(Key::History(tube, span));
+            let may_grow = self.has_bytes(step_bytes(1), Purpose::Statistics);
             let Some(managed) = self.managed_mut(tube) else {
                 return;
             };
             let totals = managed.counters.totals;
             let past = managed.past.of_mut(span);
             let added = totals.since(&past.before);
+            let steps = past.past.len();
             if added != Totals::default() {
+                // The memory accounting assumes no spare capacity.
+                past.past.reserve_exact(1);
                 past.past.push(Step {
                     number: past.now,
                     totals: added,
@@ -52,6 +59,12 @@ impl Machine {
             past.before = totals;
             let first = number.saturating_sub(span.steps());
             past.past.retain(|step| step.number >= first);
+            if !may_grow && past.past.len() > steps {
+                past.past.remove(0);
+            }
+            past.past.shrink_to_fit();
+            let size = step_bytes(past.past.len());
+            self.resize(step_bytes(steps), size);
         }
     }
 

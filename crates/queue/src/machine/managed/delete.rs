@@ -82,6 +82,10 @@ impl Machine {
         for span in Span::ALL {
             self.touch(Key::History(tube, span));
         }
+        self.resize(
+            self.managed(tube).map_or(0, super::memory::managed_bytes),
+            0,
+        );
         if let Some(tube) = self.tubes.get_mut(tube) {
             tube.managed = None;
         }

@@ -2,6 +2,7 @@
 
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName, limits};
 
+use super::memory::Purpose;
 use super::{
     super::{
         Machine,
@@ -36,9 +37,7 @@ impl Machine {
             return told(Told::Pulled(pulled.into_iter().collect()));
         }
         self.forget_ended(2);
-        let name = pull
-            .request
-            .map(|request| (self.memo_name(tube, request.hash), request.fingerprint));
+        let name = pull.request.map(|request| self.request_name(tube, request));
         if let Some((name, fingerprint)) = name {
             match self.memo(name).cloned() {
                 Some(memo) if memo.fingerprint != fingerprint => {
@@ -48,7 +47,9 @@ impl Machine {
                     waits: Some(first), ..
                 }) => self.end_wait(first, Answer::TimedOut, out),
                 Some(memo) => return told(Told::Pulled(self.still_leased(&memo))),
-                None if !self.has_memory(1) => return told(Told::Refused(Refusal::MemoryFull)),
+                None if !self.has_memory(1, limits::JOB_MEMORY_BYTES, Purpose::Delivery) => {
+                    return told(Told::Refused(Refusal::MemoryFull));
+                }
                 None => {}
             }
         }

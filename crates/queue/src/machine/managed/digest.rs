@@ -184,6 +184,7 @@ fn attributes(attributes: &Attributes, hash: &mut Hash) {
         });
         hash.word(death.at.0);
         hash.word(death.failures.into());
+        hash.added(6, death.attempt.into());
     }
 }
 

@@ -3,9 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use trellis_types::limits;
 
-use super::super::Machine;
+use super::{
+    super::Machine,
+    memory::{Purpose, document_bytes, stored_document_bytes},
+};
 use crate::{
     Key, Outcome,
     managed::{Document, DocumentId, DocumentKind, Refusal, ReplaceDocument, Sent, Told},
@@ -49,12 +53,13 @@ impl Documents {
 }
 
 impl Machine {
-    /// Why another document would be refused now, if it would.
-    pub fn new_document_refusal(&self) -> Option<Refusal> {
+    /// Why another document of this size would be refused now, if it would.
+    pub fn new_document_refusal(&self, name: &str, value_bytes: usize) -> Option<Refusal> {
         if self.documents.len() >= limits::DOCUMENTS_MAX {
             return Some(Refusal::TooMany);
         }
-        (!self.has_memory(1)).then_some(Refusal::MemoryFull)
+        let bytes = document_bytes(name, value_bytes);
+        (!self.has_memory(1, bytes, Purpose::Growth)).then_some(Refusal::MemoryFull)
     }
 
     pub(in super::super) fn replace_document(
@@ -70,8 +75,18 @@ impl Machine {
             return Told::Refused(Refusal::Conflict(version));
         }
         let is_new = known.is_none() && replace.value.is_some();
-        if is_new && let Some(refusal) = self.new_document_refusal() {
+        let value_bytes = replace.value.as_ref().map(Bytes::len);
+        if is_new
+            && let Some(refusal) =
+                self.new_document_refusal(&replace.name, value_bytes.unwrap_or(0))
+        {
             return Told::Refused(refusal);
+        }
+        let before = known.and_then(|id| self.documents.get(id));
+        let before = before.map_or(0, stored_document_bytes);
+        let after = value_bytes.map_or(0, |bytes| document_bytes(&replace.name, bytes));
+        if !self.may_grow(before, after) {
+            return Told::Refused(Refusal::MemoryFull);
         }
         let sent = match &replace.send {
             None => None,
@@ -84,6 +99,7 @@ impl Machine {
         if let Some(Sent::Refused(refusal)) = sent {
             return Told::Refused(refusal);
         }
+        self.resize(before, after);
         let Some(value) = &replace.value else {
             if let Some(id) = known {
                 self.touch(Key::Document(id));
@@ -102,7 +118,8 @@ impl Machine {
                 kind: replace.kind,
                 name: replace.name.clone(),
                 version,
-                value: value.clone(),
+                // A slice would keep the whole log entry in memory.
+                value: Bytes::copy_from_slice(value),
             },
         );
         if is_new {

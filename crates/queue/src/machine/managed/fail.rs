@@ -98,6 +98,8 @@ impl Machine {
             .get(tube)
             .map_or_else(TubeName::default_tube, |tube| tube.name.clone());
         let at = self.meta.now;
+        let job = self.jobs.get(id).filter(|_| self.at_level_3());
+        let attempt = job.map_or(0, |job| job.reserves);
         let attributes = self.attributes_mut(id);
         let death = Death {
             queue: name,
@@ -105,6 +107,7 @@ impl Machine {
             reason,
             at,
             failures: attributes.failures,
+            attempt,
         };
         let dead_letters = policy
             .dead_letter_queue
@@ -208,6 +211,7 @@ impl Machine {
         if let Some(tube) = self.tubes.get_mut(target) {
             tube.bytes = tube.bytes.saturating_add(bytes);
         }
+        self.resize(self.reservation_in(source), self.reservation_in(target));
         if self.managed(target).is_none() {
             self.drop_attributes(id);
             return;
@@ -239,6 +243,7 @@ impl Machine {
         if let Some(attributes) = self.attributes.remove(&id) {
             let weight = super::send::weight_of(&attributes);
             self.counts.extras = self.counts.extras.saturating_sub(weight);
+            self.resize(super::memory::attribute_bytes(&attributes), 0);
         }
     }
 

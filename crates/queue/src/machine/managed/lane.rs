@@ -6,7 +6,10 @@ use trellis_types::{
     seeded::{Bug, planted},
 };
 
-use super::super::{Machine, jobs::Place};
+use super::{
+    super::{Machine, jobs::Place},
+    memory::lane_bytes,
+};
 use crate::{
     JobState, Key, TubeId,
     managed::{LaneId, LaneRow},
@@ -65,6 +68,7 @@ impl Machine {
         }
         let id = LaneId(self.take_sequence());
         self.touch(Key::Lane(id));
+        self.resize(0, lane_bytes(key));
         self.lanes.insert(id, Lane::new(tube, key.to_owned(), 0));
         self.managed_mut(tube)?.keys.insert(key.to_owned(), id);
         Some(id)
@@ -158,6 +162,7 @@ impl Machine {
                 && let Some(managed) = self.managed_mut(tube)
             {
                 managed.keys.remove(&lane.key);
+                self.resize(lane_bytes(&lane.key), 0);
             }
         }
     }

@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_types::Timestamp;
 
-use super::super::Machine;
-use crate::{Key, TubeId, managed::Memo};
+use super::{super::Machine, memory::memo_bytes};
+use crate::{
+    Key, TubeId,
+    managed::{Memo, Request},
+};
 
 /// All memos, by what they are asked for and by their end.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -50,7 +53,9 @@ impl Machine {
     pub(super) fn remember(&mut self, hash: [u64; 2], memo: Memo) {
         self.touch(Key::Memo(hash));
         let weight = weight_of(&memo);
+        self.resize(0, memo_bytes(&memo));
         if let Some(before) = self.memos.insert(hash, memo) {
+            self.resize(memo_bytes(&before), 0);
             self.counts.extras = self.counts.extras.saturating_sub(weight_of(&before));
         }
         self.counts.extras = self.counts.extras.saturating_add(weight);
@@ -62,6 +67,7 @@ impl Machine {
         }
         self.touch(Key::Memo(hash));
         if let Some(memo) = self.memos.remove(hash) {
+            self.resize(memo_bytes(&memo), 0);
             self.counts.extras = self.counts.extras.saturating_sub(weight_of(&memo));
         }
     }
@@ -78,6 +84,17 @@ impl Machine {
                 _ => return,
             }
         }
+    }
+
+    /// The name under which a request is remembered, with its fingerprint. Keys belong to their caller from level 3, but
+    /// one that was recorded earlier still matches until it expires.
+    pub(super) fn request_name(&self, tube: TubeId, request: Request) -> ([u64; 2], u64) {
+        let shared = self.memo_name(tube, request.hash);
+        let scoped = request
+            .scoped
+            .filter(|_| self.at_level_3() && self.memo(shared).is_none());
+        let name = scoped.map_or(shared, |hash| self.memo_name(tube, hash));
+        (name, request.fingerprint)
     }
 
     /// The name of a memo of this queue: a queue that was made again remembers nothing.

@@ -13,6 +13,7 @@ mod fail;
 mod lane;
 mod load;
 mod memo;
+mod memory;
 mod queue;
 mod read;
 mod retain;

@@ -1,11 +1,16 @@
 //! How a tube becomes a queue, and how its policy changes.
 
+use bytes::Bytes;
 use trellis_types::{
     TubeName, limits,
     seeded::{Bug, planted},
 };
 
-use super::{super::Machine, Managed};
+use super::{
+    super::Machine,
+    Managed,
+    memory::{FAILURE_BYTES, queue_bytes},
+};
 use crate::{
     Key, Outcome, TubeId,
     managed::{Exhausted, Queue, Refusal, SetQueue, Span, Told},
@@ -36,6 +41,15 @@ impl Machine {
         if is_new && self.counts.queues >= limits::QUEUES_MAX {
             return Told::Refused(Refusal::TooMany);
         }
+        let size_before = queue.map_or(0, |managed| queue_bytes(&managed.queue.notes));
+        let converted = known
+            .filter(|_| is_new)
+            .and_then(|tube| self.tubes.get(tube));
+        let reserved = converted.map_or(0, |tube| tube.jobs().saturating_mul(FAILURE_BYTES));
+        let size = queue_bytes(&set.notes).saturating_add(reserved);
+        if !self.may_grow(size_before, size) {
+            return Told::Refused(Refusal::MemoryFull);
+        }
         let Some(tube) = self.open_tube(&set.tube) else {
             return Told::Refused(Refusal::TooMany);
         };
@@ -54,12 +68,14 @@ impl Machine {
         }
 
         self.touch(Key::Queue(tube));
+        self.resize(size_before, size);
         let version = self.take_sequence();
         let queue = Queue {
             version,
             salt: had.as_ref().map_or(set.salt, |queue| queue.salt),
             policy,
-            notes: set.notes.clone(),
+            // A slice would keep the whole log entry in memory.
+            notes: Bytes::copy_from_slice(&set.notes),
             deleting: false,
         };
         let dead_letters = queue.policy.dead_letter_queue.clone();

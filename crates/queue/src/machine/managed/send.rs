@@ -2,6 +2,7 @@
 
 use trellis_types::{
     JobId, Seconds, TubeName,
+    limits::JOB_MEMORY_BYTES,
     seeded::{Bug, planted},
 };
 
@@ -10,6 +11,7 @@ use super::{
     counters::operations,
     dead_letters::BY_NAME,
     memo::weight_of as weight_of_memo,
+    memory::{Purpose, attribute_bytes, lane_bytes, message_bytes},
     timeout::FOLLOWS_QUEUE,
 };
 use crate::{
@@ -31,9 +33,7 @@ impl Machine {
             return Told::Refused(self.without_queue(&send.tube));
         };
         self.forget_ended(send.messages.len().saturating_add(1).saturating_mul(2));
-        let name = send
-            .request
-            .map(|request| (self.memo_name(tube, request.hash), request.fingerprint));
+        let name = send.request.map(|request| self.request_name(tube, request));
         let known = name.and_then(|(name, _)| self.memo(name));
         if let (Some(known), Some((_, fingerprint))) = (known, name)
             && known.fingerprint != fingerprint
@@ -41,7 +41,10 @@ impl Machine {
             return Told::Refused(Refusal::KeyReused);
         }
         let mut taken = known.map(|memo| memo.messages.clone()).unwrap_or_default();
-        if name.is_some() && known.is_none() && !self.has_memory(1) {
+        if name.is_some()
+            && known.is_none()
+            && !self.has_memory(1, JOB_MEMORY_BYTES, Purpose::Growth)
+        {
             return Told::Refused(Refusal::MemoryFull);
         }
 
@@ -97,7 +100,11 @@ impl Machine {
         let body_bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX);
         let imported = message.imported.as_deref().filter(|_| self.at_level_3());
         match self.admits(tube, body_bytes) {
-            Err(Refusal::OperationsLimit) if imported.is_some() && self.has_room(body_bytes) => {}
+            Err(Refusal::OperationsLimit) if imported.is_some() => {
+                if let Err(refusal) = self.has_capacity(body_bytes) {
+                    return Sent::Refused(refusal);
+                }
+            }
             Err(refusal) => return Sent::Refused(refusal),
             Ok(()) => {}
         }
@@ -109,7 +116,11 @@ impl Machine {
             ..Attributes::default()
         };
         let extras = weight_of(&attributes).saturating_add(2);
-        if (!is_plain || imported.is_some()) && !self.has_memory(extras) {
+        let bytes = message_bytes()
+            .saturating_add(attribute_bytes(&attributes))
+            .saturating_add(message.key.as_deref().map_or(0, lane_bytes))
+            .saturating_add(dedup.map_or(0, |_| JOB_MEMORY_BYTES));
+        if !is_plain && !self.has_memory(extras, bytes, Purpose::Growth) {
             return Sent::Refused(Refusal::MemoryFull);
         }
 
@@ -123,6 +134,7 @@ impl Machine {
             let weight = weight_of(&attributes);
             self.counts.extras = self.counts.extras.saturating_add(weight);
             let attributes = Box::new(Attributes { lane, ..attributes });
+            self.resize(0, attribute_bytes(&attributes));
             self.attributes.insert(id, attributes);
         }
         if let Some((name, dedup)) = dedup {
@@ -181,6 +193,7 @@ impl Machine {
             reason: death.reason,
             at: now.before_ms(death.age_ms),
             failures: death.failures,
+            attempt: imported.attempts,
         });
     }
 
@@ -223,8 +236,16 @@ impl Machine {
             let today = self.operations_today(tube, self.meta.now);
             today.saturating_add(operations(body_bytes)) > most
         });
-        if is_over {
-            Err(Refusal::OperationsLimit)
+        match is_over {
+            true => Err(Refusal::OperationsLimit),
+            false => self.has_capacity(body_bytes),
+        }
+    }
+
+    /// Whether the cluster has memory and storage for another message of this length.
+    fn has_capacity(&self, body_bytes: u32) -> Result<(), Refusal> {
+        if !self.has_bytes(message_bytes(), Purpose::Growth) {
+            Err(Refusal::MemoryFull)
         } else if !self.has_room(body_bytes) {
             Err(Refusal::StorageLow)
         } else {
@@ -263,13 +284,6 @@ impl Machine {
     /// Why so many messages and bytes could not be moved into a queue now, if they could not.
     pub fn move_refusal(&self, name: &TubeName, messages: u64, bytes: u64) -> Option<Refusal> {
         self.fits(self.queue_named(name)?, messages, bytes).err()
-    }
-
-    /// Whether there is memory for so much more, counted in ready jobs: attributes, lanes, memos and
-    /// documents share the room of the jobs.
-    pub(super) fn has_memory(&self, more: u64) -> bool {
-        let used = self.jobs.len().saturating_add(self.counts.extras);
-        used.saturating_add(more) < self.meta.jobs_max
     }
 
     /// The order number of a place in a queue; `None` is the one that the message has by itself.

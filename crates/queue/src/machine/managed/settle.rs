@@ -52,6 +52,17 @@ impl Machine {
         if item.attempt == 0 || item.attempt > newest {
             return Settled::Unknown;
         }
+        // The caller's permission covers only the deliveries of `queue`, not those of its dead-letter queue.
+        if tube != queue && self.at_level_3() {
+            let death = self.attributes.get(&id).and_then(|it| it.death.as_ref());
+            let is_own = match death.map_or(0, |death| death.attempt) {
+                0 => !is_held || item.attempt < newest,
+                last => item.attempt <= last,
+            };
+            if !is_own {
+                return Settled::Unknown;
+            }
+        }
         if item.attempt < newest && !planted(Bug::OldLeaseSettles) {
             return Settled::Stale(newest);
         }

@@ -1,10 +1,12 @@
 //! Managed queues: stories for each rule, and many random ones.
 
+mod callers;
 mod choosing;
 mod cluster_faults;
 mod deleting;
 mod keys;
 mod limits;
+mod memory;
 mod numbers;
 mod ordering;
 mod pulling;

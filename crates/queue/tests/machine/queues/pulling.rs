@@ -143,6 +143,7 @@ fn a_repeated_pull_gets_the_leases_that_still_run_or_takes_over_the_wait() {
         wait: Some(Seconds(20)),
         request: Some(Request {
             hash: [1, 2],
+            scoped: None,
             fingerprint: 3,
         }),
         ..pull("mail", 10)

@@ -113,9 +113,10 @@ fn imported() -> impl Strategy<Value = Option<Box<Imported>>> {
 }
 
 fn request() -> impl Strategy<Value = Option<Request>> {
-    option::weighted(0.3, (0..3_u64, 0..2_u64)).prop_map(|request| {
-        request.map(|(hash, fingerprint)| Request {
+    option::weighted(0.3, (0..3_u64, option::of(2..4_u64), 0..2_u64)).prop_map(|request| {
+        request.map(|(hash, caller, fingerprint)| Request {
             hash: [hash, 1],
+            scoped: caller.map(|caller| [hash, caller]),
             fingerprint,
         })
     })
@@ -263,7 +264,7 @@ fn command() -> impl Strategy<Value = Command> {
 proptest! {
     #[test]
     fn every_message_is_accounted_for_whatever_happens(
-        steps in vec((0..1_500_u64, 0..4_usize, 0..12_u32, command()), 1..120),
+        steps in vec((0..1_500_u64, 0..4_usize, 0..14_u32, command()), 1..120),
         upgrade_at in prop_oneof![Just(0), 0..120_usize],
     ) {
         let (mut story, ann) = cluster_at(2);
@@ -295,6 +296,7 @@ proptest! {
                 }
                 4 => story.leader(LeaderCommand::RecordFault),
                 5..9 => story.leader(LeaderCommand::ConfirmHealth(Timestamp(now))),
+                9 => story.set(Setting::JobsMax(10 + ms / 10)),
                 _ => {}
             }
             // `says` asserts the machine's own check after every entry.

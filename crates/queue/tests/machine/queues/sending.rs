@@ -20,6 +20,7 @@ fn request(hash: u64, fingerprint: u64, messages: Vec<Message>) -> Command {
         tube: name("mail"),
         request: Some(Request {
             hash: [hash, 0],
+            scoped: None,
             fingerprint,
         }),
         messages,

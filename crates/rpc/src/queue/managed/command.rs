@@ -59,6 +59,7 @@ impl From<Request> for pb::Request {
     fn from(request: Request) -> Self {
         Self {
             hash: Some(hash(request.hash)),
+            scoped: request.scoped.map(hash),
             fingerprint: request.fingerprint,
         }
     }
@@ -68,6 +69,7 @@ fn request(request: Option<pb::Request>) -> Option<Request> {
     let request = request?;
     Some(Request {
         hash: words(&request.hash.unwrap_or_default()),
+        scoped: request.scoped.as_ref().map(words),
         fingerprint: request.fingerprint,
     })
 }

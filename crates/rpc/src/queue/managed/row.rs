@@ -169,6 +169,7 @@ impl From<&AttributesRow> for pb::AttributesRow {
             reason: reason(death.reason).into(),
             at: death.at.0,
             failures: death.failures,
+            attempt: death.attempt,
         };
         Self {
             job: row.job.0,
@@ -195,6 +196,7 @@ pub(in super::super) fn attributes_row(row: pb::AttributesRow) -> Option<Attribu
             reason: reason_of(death.reason)?,
             at: Timestamp(death.at),
             failures: death.failures,
+            attempt: death.attempt,
         })
     };
     Some(AttributesRow {

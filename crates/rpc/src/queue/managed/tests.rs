@@ -23,6 +23,7 @@ fn name(text: &str) -> TubeName {
 fn request() -> Option<Request> {
     Some(Request {
         hash: [1, u64::MAX],
+        scoped: Some([3, 4]),
         fingerprint: 2,
     })
 }

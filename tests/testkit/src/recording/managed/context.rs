@@ -173,13 +173,17 @@ impl<P: Place> Context<P> {
     ) -> Response {
         let mut repeated = false;
         loop {
-            if let Some(response) = self.once_from(request, &mut node, patience).await {
-                return Response {
-                    repeated,
-                    ..response
-                };
+            match self.once_from(request, &mut node, patience).await {
+                // Memory is short for a while. With the same key, only the refused part of a batch is tried again.
+                Some(response) if response.lacks_memory() => {}
+                Some(response) => {
+                    return Response {
+                        repeated,
+                        ..response
+                    };
+                }
+                None => repeated = true,
             }
-            repeated = true;
             sleep(RETRY_PAUSE).await;
         }
     }

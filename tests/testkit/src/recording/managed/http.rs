@@ -89,6 +89,14 @@ impl Request {
     }
 }
 
+impl Response {
+    /// Whether the request, or a message of it, was refused for lack of memory.
+    pub(super) fn lacks_memory(&self) -> bool {
+        let mut parts = messages(&self.body).iter().chain([&self.body]);
+        parts.any(|part| part["code"] == "memory_full")
+    }
+}
+
 impl Parsed {
     pub(super) async fn read(stream: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Self> {
         let mut parsed = Self {
