@@ -170,7 +170,7 @@ impl FilledCluster {
         let refused = |line: &&str| {
             let folder = line.contains(&format!("node-{node} "));
             folder && (line.contains("no valid FORMAT") || line.contains("has format"))
-                || line.contains(&format!("trellis-{node}")) && line.contains("older copy")
+                || line.contains(&format!("trellis-{node}")) && line.contains("outdated copy")
         };
         let news = log.get(said..).unwrap_or_default();
         news.lines().rev().find(refused).map(str::to_owned)
@@ -449,7 +449,7 @@ fn a_replica_whose_state_differs_takes_itself_out_until_it_is_rebuilt() {
     };
     let found = patiently("quarantine", quarantined);
     println!("  out: {found}");
-    assert!(found.contains("which a majority has"), "{found}");
+    assert!(found.contains("which a majority confirms"), "{found}");
     assert!(get(filled.cluster.admin_address(victim), "/readyz").is_err());
     patiently("closed doors", || {
         match Client::connect(filled.cluster.address(victim)) {

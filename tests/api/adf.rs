@@ -337,13 +337,13 @@ fn a_message_over_http_comes_back_in_time_and_one_that_json_can_not_say_is_unhar
     };
     let unsaid = pull(Form::Json, "a");
     assert!(
-        unsaid.result.starts_with("the body is no UTF-8 text"),
+        unsaid.result.starts_with("the body is not valid UTF-8"),
         "{unsaid:?}"
     );
     let mut socket = Socket::open(address, Form::Json);
     let unsaid = socket.ask("pull", "a", "q", "");
     assert!(
-        unsaid.result.starts_with("the body is no UTF-8 text"),
+        unsaid.result.starts_with("the body is not valid UTF-8"),
         "{unsaid:?}"
     );
 
@@ -375,15 +375,9 @@ fn who_does_not_keep_to_the_protocol_is_told_or_let_go_and_web_pages_get_nothing
     let address = port(&nodes, 0);
     let mut socket = Socket::open(address, Form::Binary);
     let reply = socket.ask("pull", "1", "no name", "");
-    assert!(
-        reply.result.starts_with("the queue's name is not allowed"),
-        "{reply:?}"
-    );
+    assert!(reply.result.starts_with("invalid queue name"), "{reply:?}");
     socket.send(vec![42, 0, 1, b'i', 0, 1, b'q']);
-    assert_eq!(
-        socket.hear().expect("a reply").result,
-        "there is no action 42"
-    );
+    assert_eq!(socket.hear().expect("a reply").result, "unknown action 42");
     socket.send(vec![4, 0]);
     assert_eq!(socket.hear(), Err(Some(CloseCode::Protocol)));
     let mut socket = Socket::open(address, Form::Json);
@@ -433,7 +427,7 @@ fn a_pull_that_is_repeated_while_it_waits_is_refused() {
     wait_for("two pulls that overlap", || {
         let first = std::thread::spawn(pull);
         let both = String::from_utf8([pull(), first.join().unwrap()].concat()).unwrap();
-        both.contains("not finished").then_some(()).ok_or(both)
+        both.contains("still in progress").then_some(()).ok_or(both)
     });
     client().does("rpush", "2", "q", "hello");
     assert_eq!(pulled(client().ask("pull", "same", "q", "")).0, "hello");

@@ -45,14 +45,14 @@ fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
             .map(|queue| queue["name"].as_str().unwrap_or_default().to_owned())
             .collect::<Vec<_>>()
     };
-    let expected = "binding has no effect here: a program names its queue itself\n\
+    let expected = "binding is ignored: programs refer to queues by name\n\
         queue failed: new\n\
         queue mail: new: dead_letter_queue failed, max_retries 7\n\
         queue orders: new\n";
-    let planned = format!("{expected}nothing was done: 3 to change, 0 as they are\n");
+    let planned = format!("{expected}dry run: 3 to change, 0 unchanged\n");
     assert_eq!(apply(&["--dry-run"]), (Some(0), planned));
     assert_eq!(queues(), Vec::<String>::new());
-    let done = format!("{expected}3 changed, 0 as they were\n");
+    let done = format!("{expected}3 changed, 0 unchanged\n");
     assert_eq!(apply(&[]), (Some(0), done));
     assert_eq!(queues(), ["failed", "mail", "orders"]);
 
@@ -205,7 +205,7 @@ fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
     let planned = apply(MORE, &["--dry-run"]);
     assert!(planned.contains(report), "{planned}");
     assert!(
-        planned.ends_with("nothing was done: 3 to change, 1 as they are\n"),
+        planned.ends_with("dry run: 3 to change, 1 unchanged\n"),
         "{planned}"
     );
     let done = apply(MORE, &[]);
@@ -215,7 +215,7 @@ fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
     );
     assert!(done.contains("schedule opening: as it is\n"), "{done}");
     let again = apply(MORE, &[]);
-    assert!(again.ends_with("0 changed, 4 as they were\n"), "{again}");
+    assert!(again.ends_with("0 changed, 4 unchanged\n"), "{again}");
     let later = apply(&MORE.replace("0 9 *", "0 10 *"), &[]);
     let expected = "schedule report: changed: cron 0 9 * * * -> 0 10 * * *\n";
     assert!(later.contains(expected), "{later}");

@@ -526,8 +526,8 @@ fn commands_know_all_groups(cluster: &Cluster) {
         assert!(said.status.success(), "{words:?}: {said:?}");
         String::from_utf8_lossy(&said.stdout).into_owned()
     };
-    assert!(run(0, &["apply", "-f", file]).ends_with("3 changed, 2 as they were\n"));
-    assert!(run(3, &["apply", "-f", file]).ends_with("0 changed, 5 as they were\n"));
+    assert!(run(0, &["apply", "-f", file]).ends_with("3 changed, 2 unchanged\n"));
+    assert!(run(3, &["apply", "-f", file]).ends_with("0 changed, 5 unchanged\n"));
     for node in [1, 5] {
         for words in [["tubes", "list"], ["queues", "list"]] {
             let list = run(node, &words);

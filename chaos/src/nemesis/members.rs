@@ -46,7 +46,7 @@ fn remove(arena: &mut Arena, node: usize, force: bool) -> Result<()> {
         match answer {
             Ok(answer) if answer.status == 200 => break,
             // An earlier request was told nothing, and yet had its way.
-            Ok(answer) if answer.body.contains("no member is called") => break,
+            Ok(answer) if answer.body.contains("no member has the name") => break,
             other if Instant::now() > until => bail!("{path}: {other:?}"),
             _ => std::thread::sleep(Duration::from_millis(200)),
         }

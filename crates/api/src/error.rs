@@ -90,88 +90,60 @@ pub enum Code {
 impl Code {
     const fn status_and_title(self) -> (StatusCode, &'static str) {
         match self {
-            Self::Malformed => (
-                StatusCode::BAD_REQUEST,
-                "The request is not as it has to be",
-            ),
-            Self::NoToken => (StatusCode::UNAUTHORIZED, "A token is needed"),
-            Self::NotAllowed => (StatusCode::FORBIDDEN, "This is not allowed"),
-            Self::RouteNotFound => (StatusCode::NOT_FOUND, "There is no such address"),
-            Self::MethodNotAllowed => (
-                StatusCode::METHOD_NOT_ALLOWED,
-                "This address has no such method",
-            ),
-            Self::QueueNotFound => (StatusCode::NOT_FOUND, "There is no such queue"),
-            Self::MessageNotFound => (StatusCode::NOT_FOUND, "There is no such message"),
-            Self::TokenNotFound => (StatusCode::NOT_FOUND, "There is no such token"),
-            Self::ScheduleNotFound => (StatusCode::NOT_FOUND, "There is no such schedule"),
-            Self::Conflict => (StatusCode::CONFLICT, "Somebody else has changed it"),
-            Self::NotEmpty => (StatusCode::CONFLICT, "The queue has messages"),
-            Self::InUse => (StatusCode::CONFLICT, "Another queue needs this one"),
-            Self::QueueClosed => (StatusCode::CONFLICT, "The queue is closed"),
-            Self::NotPull => (
-                StatusCode::CONFLICT,
-                "The messages of this queue are for somebody else",
-            ),
-            Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "It is too large"),
-            Self::BatchTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "These are too many at once"),
+            Self::Malformed => (StatusCode::BAD_REQUEST, "Invalid request"),
+            Self::NoToken => (StatusCode::UNAUTHORIZED, "Authentication required"),
+            Self::NotAllowed => (StatusCode::FORBIDDEN, "Permission denied"),
+            Self::RouteNotFound => (StatusCode::NOT_FOUND, "Endpoint not found"),
+            Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "Method not allowed"),
+            Self::QueueNotFound => (StatusCode::NOT_FOUND, "Queue not found"),
+            Self::MessageNotFound => (StatusCode::NOT_FOUND, "Message not found"),
+            Self::TokenNotFound => (StatusCode::NOT_FOUND, "Token not found"),
+            Self::ScheduleNotFound => (StatusCode::NOT_FOUND, "Schedule not found"),
+            Self::Conflict => (StatusCode::CONFLICT, "Version conflict"),
+            Self::NotEmpty => (StatusCode::CONFLICT, "Queue is not empty"),
+            Self::InUse => (StatusCode::CONFLICT, "Queue is in use"),
+            Self::QueueClosed => (StatusCode::CONFLICT, "Queue is closed"),
+            Self::NotPull => (StatusCode::CONFLICT, "Queue has another type of consumer"),
+            Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Content too large"),
+            Self::BatchTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Batch too large"),
             Self::Contradiction => (
                 StatusCode::UNPROCESSABLE_ENTITY,
-                "The fields don't fit together",
+                "Conflicting or missing fields",
             ),
-            Self::DeadLetterLoop => (
-                StatusCode::UNPROCESSABLE_ENTITY,
-                "Dead letters would come back",
-            ),
-            Self::AddressRefused => (
-                StatusCode::UNPROCESSABLE_ENTITY,
-                "Nothing is sent to this address",
-            ),
-            Self::BadSchedule => (
-                StatusCode::UNPROCESSABLE_ENTITY,
-                "The time can't be understood",
-            ),
+            Self::DeadLetterLoop => (StatusCode::UNPROCESSABLE_ENTITY, "Dead-letter queue loop"),
+            Self::AddressRefused => (StatusCode::UNPROCESSABLE_ENTITY, "URL not allowed"),
+            Self::BadSchedule => (StatusCode::UNPROCESSABLE_ENTITY, "Invalid schedule"),
             Self::KeyReused => (
                 StatusCode::UNPROCESSABLE_ENTITY,
-                "The Idempotency-Key belongs to another request",
+                "Idempotency-Key already used for a different request",
             ),
-            Self::SelectionNeeded => (
-                StatusCode::UNPROCESSABLE_ENTITY,
-                "Messages have to be selected first",
-            ),
-            Self::QueueFull => (StatusCode::TOO_MANY_REQUESTS, "The queue is full"),
+            Self::SelectionNeeded => (StatusCode::UNPROCESSABLE_ENTITY, "Selection required"),
+            Self::QueueFull => (StatusCode::TOO_MANY_REQUESTS, "Queue is full"),
             Self::OpsLimit => (
                 StatusCode::TOO_MANY_REQUESTS,
-                "The queue has had its operations for today",
+                "Daily operation quota exceeded",
             ),
-            Self::MemoryFull => (
-                StatusCode::TOO_MANY_REQUESTS,
-                "The cluster is short of memory",
-            ),
+            Self::MemoryFull => (StatusCode::TOO_MANY_REQUESTS, "Cluster is low on memory"),
             Self::NotServing => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "This node serves nobody now",
+                "Node is not serving requests",
             ),
             Self::UpgradeUnfinished => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "The cluster is being upgraded",
+                "Cluster upgrade is not finished",
             ),
             Self::StorageLow => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "The cluster is short of room for messages",
+                "Cluster is out of capacity",
             ),
             Self::NoMajority => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "No majority of the nodes answers",
+                "No majority of nodes is reachable",
             ),
-            Self::OutcomeUnknown => (
-                StatusCode::SERVICE_UNAVAILABLE,
-                "It may or may not have been done",
-            ),
-            Self::InternalError | Self::Unknown => (
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "This is a defect of Trellis",
-            ),
+            Self::OutcomeUnknown => (StatusCode::SERVICE_UNAVAILABLE, "Outcome unknown"),
+            Self::InternalError | Self::Unknown => {
+                (StatusCode::INTERNAL_SERVER_ERROR, "Internal error")
+            }
         }
     }
 
@@ -225,13 +197,13 @@ impl Problem {
 
     /// The queue does not exist.
     pub fn no_queue(name: &str) -> Self {
-        let detail = format!("there is no queue {name:?}{CREATE_HINT}{name} makes one");
+        let detail = format!("queue {name:?} does not exist{CREATE_HINT}{name} creates it");
         Self::new(Code::QueueNotFound, detail)
     }
 
     /// An internal error.
     pub fn unexpected() -> Self {
-        let detail = "the node gave an answer that does not fit the question; please report this";
+        let detail = "unexpected response from the node; please report this bug";
         Self::new(Code::InternalError, detail)
     }
 
@@ -250,7 +222,10 @@ impl Problem {
     /// The request body exceeds the limit.
     pub fn request_too_large() -> Self {
         let max = limits::API_REQUEST_BYTES_MAX;
-        Self::new(Code::TooLarge, format!("a request has at most {max} bytes"))
+        Self::new(
+            Code::TooLarge,
+            format!("the request exceeds the limit of {max} bytes"),
+        )
     }
 
     /// The HTTP status.
@@ -306,59 +281,65 @@ impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
         let (code, detail) = match refusal {
             Refusal::NoQueue => {
-                let detail = format!("there is no such queue{CREATE_HINT}NAME makes one");
+                let detail = format!("the queue does not exist{CREATE_HINT}NAME creates it");
                 return Self::new(Code::QueueNotFound, detail);
             }
-            Refusal::Conflict(0) => (Code::Conflict, "it does not exist"),
+            Refusal::Conflict(0) => (Code::Conflict, "the resource does not exist"),
             Refusal::Conflict(version) => {
-                let detail = format!("its version is {version}: read it again");
+                let detail = format!(
+                    "the resource already exists with version {version}: read it again before changing it"
+                );
                 return Self::new(Code::Conflict, detail);
             }
             Refusal::NoDeadLetterQueue => {
-                let detail = "the dead-letter queue does not exist: make it first";
+                let detail = "the dead-letter queue does not exist: create it first";
                 return Self::new(Code::QueueNotFound, detail).with_field("dead_letter_queue");
             }
             Refusal::DeadLetterLoop => {
-                let detail = "the dead letters of that queue would end up in this one";
+                let detail = "the dead-letter queues would form a loop";
                 return Self::new(Code::DeadLetterLoop, detail).with_field("dead_letter_queue");
             }
             Refusal::NotEmpty => (
                 Code::NotEmpty,
-                "delete its messages first, or name them in ?selection=",
+                "the queue is not empty: delete its messages first, or pass a selection of them in ?selection=",
             ),
             Refusal::InUse => (
                 Code::InUse,
-                "it is the dead-letter queue of another one: change that first",
+                "the queue is the dead-letter queue of another queue: change that setting first",
             ),
             Refusal::Deleting => (Code::QueueClosed, "the queue is being deleted"),
             Refusal::TooMany => (
                 Code::MemoryFull,
-                "the cluster has as many queues, tubes or documents as it may have: delete some",
+                "the cluster has reached its limit of queues, tubes or documents: delete some",
             ),
             Refusal::QueueFull => (
                 Code::QueueFull,
-                "it has as many messages or bytes as max_messages and max_bytes allow",
+                "the queue has reached max_messages or max_bytes",
             ),
-            Refusal::Closed => (Code::QueueClosed, "it takes no messages (`closed`)"),
+            Refusal::Closed => (
+                Code::QueueClosed,
+                "the queue does not accept messages (`closed`)",
+            ),
             Refusal::OperationsLimit => (
                 Code::OpsLimit,
-                "ops_per_day is used up; messages can be sent again tomorrow, and all else goes on",
+                "the ops_per_day quota is exhausted; sends are refused until tomorrow, and other operations continue",
             ),
             Refusal::MemoryFull => (
                 Code::MemoryFull,
-                "there is memory for plain messages only: none with key, labels, dedup or Idempotency-Key",
+                "memory is low: messages with a key, labels, dedup or Idempotency-Key are refused, but plain \
+                 messages are accepted",
             ),
             Refusal::StorageLow => (
                 Code::StorageLow,
-                "delete messages or make room on the nodes' disks",
+                "delete messages or free disk space on the nodes",
             ),
             Refusal::Elsewhere => (
                 Code::QueueNotFound,
-                "its name is being given to another group (`trellis group list`): try again",
+                "the queue's name is being assigned to another group (see `trellis group list`): try again",
             ),
             Refusal::KeyReused => (
                 Code::KeyReused,
-                "a repeated request has to be the same: take a new key for another one",
+                "the key was used for a different request: use a new key for each distinct request",
             ),
         };
         Self::new(code, detail)

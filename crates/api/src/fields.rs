@@ -66,7 +66,7 @@ impl LeaseId {
                 attempt: attempt.parse().ok().filter(|attempt| *attempt > 0)?,
             })
         });
-        let detail = format!("{text:?} is no lease_id, such as \"41.1\"");
+        let detail = format!("invalid lease_id {text:?}; expected a value such as \"41.1\"");
         // Results are keyed by this text, so each lease must have only one spelling.
         let canonical = parsed.filter(|lease| lease.to_string() == text);
         canonical.ok_or_else(|| Problem::malformed(field, detail))
@@ -87,7 +87,12 @@ pub fn message_id(job: JobId) -> String {
 /// Parses a message ID, with or without its `msg_` prefix.
 pub fn parse_id(field: &str, id: &str) -> Result<JobId, Problem> {
     let number = id.strip_prefix("msg_").unwrap_or(id);
-    let malformed = || Problem::malformed(field, format!("{id:?} is no id, such as \"msg_41\""));
+    let malformed = || {
+        Problem::malformed(
+            field,
+            format!("invalid message ID {id:?}; expected a value such as \"msg_41\""),
+        )
+    };
     number.parse().map(JobId).map_err(|_| malformed())
 }
 
@@ -106,7 +111,7 @@ pub fn within<N: PartialOrd + std::fmt::Display>(
         return Ok(value);
     }
     let (min, max) = allowed.into_inner();
-    let detail = format!("{field} is {value}; allowed is a whole number from {min} to {max}");
+    let detail = format!("{field} must be an integer from {min} to {max}, but is {value}");
     Err(Problem::malformed(field, detail))
 }
 
@@ -120,10 +125,7 @@ pub fn check_length(
         return Ok(());
     }
     let (min, max) = allowed.into_inner();
-    let detail = format!(
-        "{field} has {} bytes; allowed are {min} to {max}",
-        text.len()
-    );
+    let detail = format!("{field} has {} bytes; expected {min} to {max}", text.len());
     Err(Problem::malformed(field, detail))
 }
 
@@ -154,7 +156,7 @@ struct Integer<N>(N);
 impl<'de, N: TryFrom<u64>> Deserialize<'de> for Integer<N> {
     fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
         let invalid = |number: &dyn std::fmt::Display| {
-            D::Error::custom(format!("{number} is no whole number that is allowed here"))
+            D::Error::custom(format!("{number} is not an integer in the allowed range"))
         };
         let number = serde_json::Number::deserialize(value)?;
         // From 2^53, a float does not identify a single integer.

@@ -296,7 +296,8 @@ impl Precondition {
 
     fn decode(headers: &HeaderMap) -> Result<Self, Problem> {
         if let Some(none) = headers.get(header::IF_NONE_MATCH) {
-            let detail = "If-None-Match is only understood as *: make it, if it does not exist";
+            let detail =
+                "If-None-Match supports only *, which creates the resource if it does not exist";
             return match none.as_bytes() {
                 b"*" => Ok(Self::Version(0)),
                 _ => Err(Problem::malformed("If-None-Match", detail)),
@@ -314,8 +315,7 @@ impl Precondition {
             .trim_start_matches("W/")
             .trim_matches('"')
             .parse();
-        let detail =
-            format!("If-Match is {text:?}; allowed is an ETag that was given for it, or *");
+        let detail = format!("invalid If-Match {text:?}; expected an ETag of this resource, or *");
         version
             .map(Self::Version)
             .map_err(|_| Problem::malformed("If-Match", detail))

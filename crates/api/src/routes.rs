@@ -97,7 +97,7 @@ macro_rules! routes {
         #[openapi(
             paths($($id),+),
             components(schemas(ProblemBody)),
-            info(title = "Trellis", description = "Managed queues: messages with retries, dead letters, leases and limits"),
+            info(title = "Trellis", description = "The HTTP API for managed queues: messages with retries, dead letters, leases and limits"),
         )]
         struct Document;
     };

@@ -32,7 +32,10 @@ impl PathParams for ScheduleName {
 /// The queue of a schedule that sends to a URL.
 pub fn own_queue(name: &str) -> Result<TubeName, Problem> {
     if name.is_empty() {
-        return Err(Problem::malformed("schedule", "a schedule has a name"));
+        return Err(Problem::malformed(
+            "schedule",
+            "the schedule name must not be empty",
+        ));
     }
     parse_queue("schedule", &format!("{SCHEDULE_QUEUE_PREFIX}{name}"))
 }

@@ -71,13 +71,14 @@ impl Filter {
                     "rejected" => DeathReason::Rejected,
                     _ => {
                         let detail =
-                            format!("reason is {value:?}; allowed is attempts or rejected");
+                            format!("invalid reason {value:?}; expected attempts or rejected");
                         return Err(Problem::malformed("reason", detail));
                     }
                 });
             }
             "older_s" => {
-                let detail = format!("older_s is {value:?}; allowed is a whole number of seconds");
+                let detail =
+                    format!("invalid older_s {value:?}; expected an integer number of seconds");
                 let seconds = value.parse();
                 self.older_s = Some(seconds.map_err(|_| Problem::malformed("older_s", detail))?);
             }
@@ -96,7 +97,7 @@ impl Filter {
         for (name, value) in std::mem::take(&mut self.flat_labels) {
             if !self.add(&name, &value)? {
                 let detail = format!(
-                    "{name:?} is no part of a filter; allowed are key, labels, label.NAME, reason and older_s"
+                    "unknown filter field {name:?}; expected key, labels, label.NAME, reason or older_s"
                 );
                 return Err(Problem::malformed(&format!("filter.{name}"), detail));
             }
@@ -155,8 +156,9 @@ impl MessageQuery {
         for (name, value) in &Vec::<(String, String)>::decode(text)? {
             match name.as_str() {
                 "state" if accepts_state => {
-                    let detail =
-                        format!("state is {value:?}; allowed is ready, delayed, in_flight or dead");
+                    let detail = format!(
+                        "invalid state {value:?}; expected ready, delayed, in_flight or dead"
+                    );
                     let state = serde_json::from_value(value.as_str().into());
                     query.state = state.map_err(|_| Problem::malformed("state", detail))?;
                 }
@@ -168,7 +170,7 @@ impl MessageQuery {
                 }
                 "cursor" => query.cursor = Some(value.clone()),
                 "limit" => {
-                    let detail = format!("limit is {value:?}; allowed is a whole number");
+                    let detail = format!("invalid limit {value:?}; expected an integer");
                     let limit = value
                         .parse()
                         .map_err(|_| Problem::malformed("limit", detail))?;
@@ -176,7 +178,7 @@ impl MessageQuery {
                 }
                 name => {
                     if !query.filter.add(name, value)? {
-                        let detail = format!("there is no parameter {name:?}");
+                        let detail = format!("unknown parameter {name:?}");
                         return Err(Problem::malformed(name, detail));
                     }
                 }

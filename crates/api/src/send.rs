@@ -275,7 +275,7 @@ impl NewMessages {
         } = self;
         let Some(messages) = messages else {
             if body.is_none() && body_base64.is_none() {
-                return Err(Problem::contradiction("body", "a message needs a body"));
+                return Err(Problem::contradiction("body", "a message requires a body"));
             }
             return Ok(vec![NewMessage {
                 body,
@@ -298,7 +298,7 @@ impl NewMessages {
             true => Ok(messages),
             false => Err(Problem::contradiction(
                 "messages",
-                "beside `messages` there may be nothing: each message has its own fields",
+                "`messages` cannot be combined with other fields: set them on each message",
             )),
         }
     }

@@ -12,7 +12,7 @@ use crate::{
 /// The admin endpoint of a cluster.
 #[derive(Debug, Args)]
 pub struct AdminArgs {
-    /// The admin port of any node.
+    /// Admin endpoint of any node.
     #[arg(
         long,
         value_name = "URL",
@@ -27,7 +27,7 @@ pub struct AdminArgs {
 /// The admin endpoint of a specific node.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
-    /// The admin port of the node that is meant.
+    /// Admin endpoint of the node to act on.
     #[arg(
         long,
         value_name = "URL",
@@ -42,7 +42,7 @@ pub struct NodeArgs {
 /// The API endpoint of a cluster.
 #[derive(Debug, Args)]
 pub struct ApiArgs {
-    /// The HTTP API of any node: HOST:PORT, or a URL.
+    /// HTTP API endpoint of any node, as HOST:PORT or a URL.
     #[arg(
         long,
         value_name = "URL",
@@ -59,7 +59,7 @@ pub struct ApiArgs {
 pub struct CommonArgs {
     #[command(flatten)]
     endpoint: ApiArgs,
-    /// Print the API's JSON.
+    /// Print the API response as JSON.
     #[arg(long)]
     pub json: bool,
 }

@@ -12,10 +12,10 @@ use crate::{
 /// Flags of commands that ask for confirmation.
 #[derive(Debug, Args)]
 pub struct ConfirmArgs {
-    /// Don't ask.
+    /// Do not ask for confirmation.
     #[arg(short = 'y', long)]
     pub yes: bool,
-    /// Only say what would be done.
+    /// Show what would be done without changing anything.
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -30,7 +30,7 @@ pub(crate) fn confirmed(action: &str, confirm: &ConfirmArgs) -> Result<bool, Fai
         return Ok(true);
     }
     if !io::stdin().is_terminal() {
-        let reason = format!("nothing was done: this would {action}; say --yes if that is meant");
+        let reason = format!("confirmation required: this would {action}; pass --yes to proceed");
         return Err(Failure::new(Exit::Failed, reason));
     }
     prompt(action).map(|()| true)
@@ -55,6 +55,6 @@ fn prompt(action: &str) -> Result<(), Failure> {
     let read = io::stdin().read_line(&mut line);
     match read.is_ok() && matches!(line.trim(), "y" | "Y" | "yes") {
         true => Ok(()),
-        false => Err(Failure::new(Exit::Failed, "nothing was done")),
+        false => Err(Failure::new(Exit::Failed, "cancelled; nothing was changed")),
     }
 }

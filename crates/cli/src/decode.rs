@@ -6,7 +6,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, String> {
         let (pairs, rest) = bytes.as_chunks();
         let units: Vec<u16> = pairs.iter().copied().map(number).collect();
         let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-        text.ok_or_else(|| "it is no whole UTF-16: save it as UTF-8".to_owned())
+        text.ok_or_else(|| "invalid UTF-16: save the file as UTF-8".to_owned())
     };
     match bytes {
         [0xef, 0xbb, 0xbf, text @ ..] => utf8(text),
@@ -18,12 +18,15 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, String> {
 
 fn utf8(bytes: &[u8]) -> Result<String, String> {
     if bytes.contains(&0) {
-        return Err("it is no text, or UTF-16 without a mark: save it as UTF-8".to_owned());
+        return Err(
+            "the input is binary, or UTF-16 without a byte order mark: save the file as UTF-8"
+                .to_owned(),
+        );
     }
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let before = bytes.iter().take(error.valid_up_to());
         let line = before.filter(|byte| **byte == b'\n').count() + 1;
-        format!("line {line}: this is no UTF-8: save the file as UTF-8")
+        format!("line {line}: invalid UTF-8: save the file as UTF-8")
     })?;
     Ok(text.to_owned())
 }

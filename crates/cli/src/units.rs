@@ -9,7 +9,8 @@ const UNLIMITED: &str = "unlimited";
 
 /// `90`, `90s`, `5m`, `2h` or `7d`, in seconds.
 pub(crate) fn seconds(text: &str) -> Result<u32, String> {
-    let invalid = || format!("{text:?} is no time; allowed are seconds, or such as 5m, 2h, 7d");
+    let invalid =
+        || format!("invalid duration {text:?}; expected seconds or a value such as 5m, 2h or 7d");
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = match &text[digits.len()..] {
         "" | "s" => 1,
@@ -28,7 +29,7 @@ pub(crate) fn limit(text: &str) -> Result<Limit<u64>, String> {
         return Ok(None);
     }
     let number = text.parse().map(Some);
-    number.map_err(|_| format!("{text:?} is no whole number; allowed is one, or {UNLIMITED}"))
+    number.map_err(|_| format!("invalid number {text:?}; expected an integer or {UNLIMITED}"))
 }
 
 /// A duration, or `unlimited`.
@@ -56,8 +57,9 @@ pub(crate) fn rate(text: &str) -> Result<Limit<Rate>, String> {
             burst: None,
         })
     });
-    let invalid =
-        || format!("{text:?} is no rate; allowed are such as 10/s or 500/1h, or {UNLIMITED}");
+    let invalid = || {
+        format!("invalid rate {text:?}; expected a value such as 10/s or 500/1h, or {UNLIMITED}")
+    };
     parsed.map(Some).ok_or_else(invalid)
 }
 

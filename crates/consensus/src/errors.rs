@@ -9,7 +9,7 @@ pub enum BuildError {
     #[error("{0}")]
     Settings(String),
     /// The log or the state cannot be read, or do not fit together.
-    #[error("the log and the state cannot be loaded: {0}")]
+    #[error("cannot load the log and the state: {0}")]
     Storage(String),
     /// The log to be replayed goes beyond what this binary understands.
     #[error(transparent)]
@@ -27,7 +27,7 @@ pub enum ProposeError {
         leader: Option<NodeId>,
     },
     /// It was appended and leadership was lost: it may still be committed.
-    #[error("the fate of the proposal is unknown")]
+    #[error("the outcome of the proposal is unknown")]
     Unknown,
     /// Raft does not run.
     #[error("raft has stopped")]
@@ -44,7 +44,7 @@ pub enum ReadError {
         leader: Option<NodeId>,
     },
     /// No majority confirmed the leadership in time.
-    #[error("no majority answered")]
+    #[error("no majority responded")]
     NoMajority,
     /// Raft does not run.
     #[error("raft has stopped")]
@@ -64,7 +64,7 @@ pub enum ChangeError {
     #[error("{0}")]
     Refused(String),
     /// Leadership was lost meanwhile: it may still happen.
-    #[error("the fate of the change is unknown")]
+    #[error("the outcome of the change is unknown")]
     Unknown,
     /// Raft does not run.
     #[error("raft has stopped")]
@@ -73,5 +73,5 @@ pub enum ChangeError {
 
 /// The time is over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not in time")]
+#[error("timed out")]
 pub struct Elapsed;

@@ -18,11 +18,11 @@ pub fn on_fail_stop(hook: impl Fn(&str) + Send + Sync + 'static) {
 /// fsync is never tried again. Returns only if the hook does.
 pub fn fail_stop(reason: impl Display) {
     let reason = reason.to_string();
-    tracing::error!(%reason, "the disk failed, this node stops");
+    tracing::error!(%reason, "disk failure; this node is stopping");
     match HOOK.get() {
         Some(hook) => hook(&reason),
         None => {
-            eprintln!("trellis: {reason}; a node whose disk failed stops");
+            eprintln!("trellis: {reason}; the node is stopping because its disk failed");
             std::process::exit(FAIL_STOP_EXIT_CODE);
         }
     }

@@ -104,7 +104,9 @@ impl Front {
     fn taking_part(&self) -> Result<&Raft<TypeConfig, StateMachine>, Status> {
         match self.0.running.load(Ordering::Acquire) {
             true => Ok(&self.0.raft),
-            false => Err(Status::unavailable("this node does not take part in Raft")),
+            false => Err(Status::unavailable(
+                "this node is not participating in Raft",
+            )),
         }
     }
 
@@ -129,7 +131,7 @@ impl Front {
                 let request = request?;
                 let bytes: usize = request.entries.iter().map(|entry| entry.len()).sum();
                 if bytes > 0 && !this.has_room_for(bytes as u64) {
-                    return Err(Status::resource_exhausted("this node is short of disk"));
+                    return Err(Status::resource_exhausted("this node is low on disk space"));
                 }
                 append_request(request)
             })
@@ -193,9 +195,11 @@ impl Front {
             None => answered.await,
         };
         let response = response
-            .map_err(|error| Status::unavailable(format!("raft does not answer: {error}")))?;
+            .map_err(|error| Status::unavailable(format!("raft does not respond: {error}")))?;
         if response.is_conflict() && previous.is_none() {
-            return Err(Status::internal("nothing cannot conflict"));
+            return Err(Status::internal(
+                "conflict reported for a request without a previous entry",
+            ));
         }
         Ok(append_reply(response.into_stream_result(previous, last)))
     }
@@ -244,7 +248,7 @@ impl Front {
         // The leader may not know yet; openraft would stand for election whether it may or not.
         if NodeId(request.to) == self.0.me && self.0.distrusted.load(Ordering::Relaxed) {
             return Ok(pb::TransferReply {
-                refused: Some("this node does not trust its own state".to_owned()),
+                refused: Some("this node's state may be incorrect".to_owned()),
             });
         }
         let request = TransferLeaderRequest::new(
@@ -275,7 +279,8 @@ impl Front {
     ) -> Result<BoxStream<'static, Result<pb::SnapshotReply, Status>>, Status> {
         let raft = self.taking_part()?;
         let begun = self.0.receiving.clone().try_lock_owned();
-        let broken = begun.map_err(|_| Status::unavailable("another snapshot is on its way"))?;
+        let broken =
+            begun.map_err(|_| Status::unavailable("another snapshot is being received"))?;
         Ok(reception::receive(
             raft.clone(),
             self.0.store.clone(),
@@ -298,7 +303,7 @@ fn append_request(request: pb::AppendRequest) -> Result<AppendEntriesRequest<Typ
     let indexes = entries.iter().map(|entry| entry.position().index);
     if let Some((found, index)) = indexes.zip(first..).find(|(found, index)| found != index) {
         return Err(Status::invalid_argument(format!(
-            "entry {found} stands where entry {index} belongs"
+            "found entry {found} where entry {index} belongs"
         )));
     }
     Ok(AppendEntriesRequest {
@@ -328,7 +333,7 @@ fn vote_request(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Sta
 }
 
 pub(crate) fn missing(what: &str) -> Status {
-    Status::invalid_argument(format!("a request without {what}"))
+    Status::invalid_argument(format!("the request lacks {what}"))
 }
 
 pub(crate) fn stopped(error: impl Into<AnyStop>) -> Status {

@@ -1,9 +1,8 @@
-//! Layer 3: one log for the whole cluster. openraft behind a small face: propose, apply, read
-//! index, membership, snapshots, metrics.
+//! Layer 3: the replicated log of a group. It wraps openraft in a small interface for proposals, applying entries, read
+//! indexes, membership, snapshots and metrics.
 //!
-//! Architecture invariant: openraft is named nowhere else but in the log half of the store, which
-//! finds its types in [`raft`]. Nothing here looks into a command: batches stay bytes until apply.
-//! Source: design 3, 5, 8, 10, 12, 14, 15.
+//! The only other user of openraft is the store's log, which imports its types from [`raft`]. Batches remain opaque
+//! bytes until they are applied. See design 3, 5, 8, 10, 12, 14, 15.
 
 mod acks;
 mod blocking;

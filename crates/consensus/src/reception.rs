@@ -154,7 +154,7 @@ async fn begin(
 ) -> Result<(Reply, Option<Step>), Status> {
     let Some(Part::Manifest(manifest)) = next_part(&mut parts, stall).await? else {
         return Err(Status::invalid_argument(
-            "a snapshot starts with its manifest",
+            "a snapshot must start with its manifest",
         ));
     };
     let vote = vote_from(manifest.vote.ok_or_else(|| missing("vote"))?);
@@ -185,7 +185,7 @@ async fn begin(
             if let Some(why) = why {
                 // The leader tries twice a second.
                 if before.is_none() {
-                    tracing::warn!(why, "the cluster's state is not taken in");
+                    tracing::warn!(why, "cannot accept a snapshot of the cluster's state");
                 }
                 return Err(Status::resource_exhausted(why));
             }
@@ -195,7 +195,7 @@ async fn begin(
             (receiver, At::default())
         }
     };
-    tracing::info!(%position, from_file = at.file, from_offset = at.offset, "a snapshot arrives");
+    tracing::info!(%position, from_file = at.file, from_offset = at.offset, "receiving a snapshot");
     let from = pb::SnapshotFrom {
         file: u32::try_from(at.file).unwrap_or(u32::MAX),
         offset: at.offset,
@@ -232,7 +232,7 @@ impl Reception {
                     }
                 }
                 Ok(Some(Part::Manifest(_))) => {
-                    return Err(Status::invalid_argument("a second manifest"));
+                    return Err(Status::invalid_argument("duplicate manifest"));
                 }
                 Ok(None) => break,
                 Err(status) => {
@@ -289,18 +289,18 @@ async fn until_written(raft: &RaftHandle, index: u64, limit: Duration) -> Result
         let last = point.as_ref().and_then(|point| point.last_log_id);
         last.is_none_or(|last| last.index >= index)
     });
-    let late = |_| Status::unavailable("what the snapshot holds is not on this disk yet");
+    let late = |_| Status::unavailable("the snapshot has not been written to disk yet");
     timeout(limit, written)
         .await
         .map_err(late)?
-        .map_err(|_| Status::unavailable("this node stops"))?;
+        .map_err(|_| Status::unavailable("this node is stopping"))?;
     Ok(())
 }
 
 async fn next_part(parts: &mut Parts, stall: Duration) -> Result<Option<Part>, Status> {
     let part = timeout(stall, parts.next())
         .await
-        .map_err(|_| Status::deadline_exceeded("the snapshot has stalled"))?;
+        .map_err(|_| Status::deadline_exceeded("the snapshot transfer has stalled"))?;
     Ok(part.transpose()?.and_then(|part| part.part))
 }
 
@@ -333,18 +333,18 @@ async fn write(
                     receiver,
                     at,
                 });
-                return Err(damaged("it ended too early"));
+                return Err(damaged("the transfer ended early"));
             };
             if (chunk.file as usize, chunk.offset) != (at.file, at.offset) {
                 return Err(damaged("a chunk is missing"));
             }
             if chunk.data.is_empty() || chunk.data.len() as u64 > file.len - at.offset {
-                return Err(damaged("a file has another length than announced"));
+                return Err(damaged("a file's length differs from the manifest"));
             }
             at.offset += chunk.data.len() as u64;
             receiver = blocking(move || {
                 if crc32c::crc32c(&chunk.data) != chunk.crc {
-                    return Err(damaged("a chunk has a wrong checksum"));
+                    return Err(damaged("a chunk has an invalid checksum"));
                 }
                 receiver.write(&chunk.data)?;
                 Ok(receiver)
@@ -372,11 +372,11 @@ fn damaged(what: &str) -> io::Error {
 /// failed disk.
 fn disk(error: io::Error) -> Status {
     if error.kind() == io::ErrorKind::InvalidData {
-        tracing::warn!(%error, "a snapshot is refused");
+        tracing::warn!(%error, "snapshot rejected");
         return Status::data_loss(error.to_string());
     }
     if error.kind() == io::ErrorKind::StorageFull {
-        tracing::warn!(%error, "a snapshot has no room");
+        tracing::warn!(%error, "not enough disk space for a snapshot");
         return Status::resource_exhausted(error.to_string());
     }
     fail_stop(format_args!("receiving a snapshot: {error}"));

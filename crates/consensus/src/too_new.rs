@@ -7,7 +7,7 @@ use trellis_queue::FEATURE_LEVEL;
 /// its state would differ from the others'.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster uses feature level {cluster}, this version understands {FEATURE_LEVEL} at most; install a \
+    "the cluster uses feature level {cluster}, but this version supports only level {FEATURE_LEVEL}; install a \
      newer version (docs/errors/feature-level.md)"
 )]
 pub struct TooNew {

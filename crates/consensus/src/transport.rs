@@ -10,10 +10,10 @@ pub enum TransportError {
     #[error("unreachable: {0}")]
     Unreachable(String),
     /// The connection broke underway: try again at once.
-    #[error("connection broken: {0}")]
+    #[error("connection lost: {0}")]
     Broken(String),
     /// Nothing came in time.
-    #[error("no answer in time")]
+    #[error("timed out waiting for a response")]
     Timeout,
 }
 

@@ -35,7 +35,7 @@ pub(crate) async fn finish_close(mut socket: WebSocket) {
 pub(crate) fn going_away() -> CloseFrame {
     CloseFrame {
         code: close_code::AWAY,
-        reason: "this node serves nobody now: connect to another one".into(),
+        reason: "this node is not serving requests: connect to another node".into(),
     }
 }
 

@@ -154,7 +154,7 @@ fn each_route_wants_its_right() {
             );
             assert_eq!(
                 expected != 0,
-                answer.contains("the right admin"),
+                answer.contains("the permission admin"),
                 "{answer}"
             );
         }

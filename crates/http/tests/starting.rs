@@ -186,7 +186,7 @@ fn a_web_page_from_elsewhere_changes_nothing_on_any_route() {
         ] {
             let (status, body) = ask_as(address, method, path, headers);
             assert_eq!(status, 403, "{method} {path}: {body}");
-            assert!(body.contains("web page"), "{method} {path}: {body}");
+            assert!(body.contains("cross-origin"), "{method} {path}: {body}");
         }
     }
     let foreign = "Origin: http://evil.example\r\n";

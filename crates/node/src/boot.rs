@@ -64,8 +64,8 @@ pub enum BootError {
     Members(#[from] BadMembers),
     /// The folder is another node's.
     #[error(
-        "name is {found:?}, but the data folder is that of node {known:?}; correct the name, or use \
-         a folder of its own"
+        "name is {found:?}, but the data directory belongs to node {known:?}; correct the name, or use another \
+         directory"
     )]
     OtherName {
         /// What configuration says.
@@ -74,7 +74,7 @@ pub enum BootError {
         known: String,
     },
     /// The folder can't be written.
-    #[error("the data folder can't be written: {0}")]
+    #[error("cannot write to the data directory: {0}")]
     Identity(#[source] io::Error),
     /// The peer port can't be opened.
     #[error("cannot listen on {address}: {source} (peer_listen)")]
@@ -174,8 +174,8 @@ pub(crate) async fn stand(
     if let Some(why) = &quarantined {
         error!(
             why,
-            "this node is quarantined: it serves no clients and does not lead until `trellis \
-             rebuild` has got its state anew (docs/errors/quarantined.md)"
+            "this node is quarantined: it cannot serve clients or become leader until `trellis rebuild` has \
+             replaced its state (docs/errors/quarantined.md)"
         );
     }
     let now = crate::now();
@@ -284,7 +284,7 @@ pub(crate) fn run(
     let peers = serve(shared.clone(), consensus.clone(), port);
     tokio::spawn(async move {
         if let Err(error) = peers.await {
-            error!(%error, "the peer port has failed");
+            error!(%error, "the peer listener has failed");
         }
     });
     tokio::spawn(upkeep::keep_up(shared.clone(), consensus.clone()));

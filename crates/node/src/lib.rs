@@ -1,12 +1,12 @@
-//! Layer 4: a process' core. Sessions of this node, batching and forwarding, the cluster clock,
-//! ticks, leases, reads, census; who belongs to the cluster and whether this node may take part.
+//! Layer 4: the core of a node. It implements sessions, batching, forwarding, cluster time, ticks, leases, reads,
+//! cluster-wide statistics and membership.
 //!
-//! Architecture invariants: nothing here knows the bytes of clients (doors translate) or a format
-//! on disk (the store's), and nothing here decides what happens to a job (the machine's). What is
-//! hard is a state machine without I/O: `origin` (sessions and what they send), `leader::Merger`,
-//! `leader::Presence`, [`Clocks`]. The tasks around them look, act, and look again.
+//! This crate does not parse client protocols, define disk formats or decide what happens to a job; those belong to the
+//! frontends, the store and the state machine. Complex logic is written as state machines without I/O: `origin`
+//! (sessions and their batches), `leader::Merger`, `leader::Presence` and [`Clocks`]. The surrounding tasks poll them
+//! and perform the I/O.
 //!
-//! Source: design 4 to 9, 11, 12, 14.
+//! See design 4 to 9, 11, 12, 14.
 
 mod answer;
 mod boot;

@@ -147,7 +147,7 @@ impl Members {
     /// Any node takes a change and passes it on to the leader, again when that moves meanwhile.
     async fn change(&self, change: Change) -> Result<String, Refused> {
         let mut last = Refused {
-            why: "not tried".to_owned(),
+            why: "not attempted".to_owned(),
             again: true,
         };
         for attempt in 0..CHANGE_ATTEMPTS {
@@ -195,8 +195,8 @@ impl Members {
         };
         if state.formed() {
             return Err(never(format!(
-                "this node is a member of cluster {cluster}; to take it out, run `trellis member \
-                 remove` there and start it with an empty data folder"
+                "this node is a member of cluster {cluster}; to remove it, run `trellis member remove` on that \
+                 cluster and restart the node with an empty data directory"
             )));
         }
         let identity = state.identity.clone();
@@ -223,7 +223,7 @@ impl Members {
         consensus.snapshot().await;
         let applied = consensus.metrics().applied.unwrap_or_default();
         Ok(format!(
-            "a snapshot up to index {applied} or later is on its way"
+            "a snapshot up to index {applied} or later is being written"
         ))
     }
 
@@ -258,7 +258,7 @@ impl Members {
     ) -> Result<R, Refused> {
         let seen = self.with_state()?.between_entries(look).await;
         seen.ok_or_else(|| Refused {
-            why: "this node does not take part in its cluster now".to_owned(),
+            why: "this node is not currently participating in its cluster".to_owned(),
             again: true,
         })
     }
@@ -276,13 +276,13 @@ impl Members {
         loop {
             let newest = consensus.metrics().snapshot.map(|position| position.index);
             if let Some(newest) = newest.filter(|newest| *newest >= wanted) {
-                info!(upto = newest, "a snapshot that was asked for is written");
-                return Ok(format!("a snapshot up to index {newest} is written"));
+                info!(upto = newest, "requested snapshot written");
+                return Ok(format!("wrote a snapshot up to index {newest}"));
             }
             if crate::since(begin) > SNAPSHOT_AWAITED {
                 return Ok(format!(
-                    "a snapshot up to index {wanted} or later is still on its way; `snapshot` in \
-                     `trellis status` says when it is there"
+                    "a snapshot up to index {wanted} or later is still being written; see `snapshot` in `trellis \
+                     status`"
                 ));
             }
             tokio::time::sleep(SNAPSHOT_LOOK).await;
@@ -319,7 +319,7 @@ impl Members {
                 Ok(done) => info!(done, "draining"),
                 Err(refused) => {
                     if attempt == 1 {
-                        warn!(%refused, "draining, but nobody can take over yet: trying for 2 s");
+                        warn!(%refused, "draining, but no node can take over leadership yet; retrying for 2 s");
                     }
                     tokio::time::sleep(STEP_DOWN_AGAIN).await;
                 }

@@ -30,13 +30,13 @@ impl NodeMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register_with_unit(
             "commit",
-            "From when a command could be submitted to when this node had applied it",
+            "Time from when a command is ready for submission until this node has applied it",
             Unit::Seconds,
             self.commit_seconds.clone(),
         );
         registry.register(
             "commands_per_entry",
-            "Commands that one log entry carried out",
+            "Commands applied per log entry",
             self.commands_per_entry.clone(),
         );
     }

@@ -33,7 +33,11 @@ pub trait PeerCalls: Send + Sync + 'static {
         up: mpsc::UnboundedReceiver<pb::LinkUps>,
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::LinkDowns, Status>>, Status>> {
         let _ = up;
-        Box::pin(async move { Err(Status::unimplemented(format!("no way to {address}"))) })
+        Box::pin(async move {
+            Err(Status::unimplemented(format!(
+                "cannot connect to {address}"
+            )))
+        })
     }
 
     /// Asks `node` for what its front end counts.
@@ -80,7 +84,7 @@ impl GrpcPeers {
             .members
             .get(&node)
             .map(|member| member.address.clone())
-            .ok_or_else(|| Status::not_found(format!("node {node} is no member")))
+            .ok_or_else(|| Status::not_found(format!("node {node} is not a member")))
     }
 }
 

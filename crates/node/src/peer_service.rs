@@ -107,7 +107,7 @@ impl Peer for PeerService {
         }
         if !same && ours.is_some() {
             let (ours, theirs) = (shown(ours), shown(theirs));
-            warn!(ours, theirs, node = %asker, name = request.name, "hello from another cluster");
+            warn!(ours, theirs, node = %asker, name = request.name, "handshake from a node of another cluster");
         }
         let mut known = if same {
             self.known(asker)
@@ -127,7 +127,7 @@ impl Peer for PeerService {
                 && consensus.moved(asker, &request.address)
             {
                 let (name, address) = (request.name, request.address);
-                info!(node = %asker, name, address, "a member says that it is here now");
+                info!(node = %asker, name, address, "a member reported a new address");
             }
         }
         let last_log = state.consensus.get().and_then(Consensus::last_log);
@@ -160,7 +160,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::BindReply>, Status> {
         let state = &self.state;
         let request = convert::bind_request(request.into_inner())
-            .ok_or_else(|| Status::invalid_argument("a cluster id has sixteen bytes"))?;
+            .ok_or_else(|| Status::invalid_argument("a cluster ID must have 16 bytes"))?;
         let _one = state.binding.lock().await;
         let allowed = state
             .forming
@@ -174,7 +174,7 @@ impl Peer for PeerService {
             Err(refusal) => Some(refusal.to_string()),
         };
         if let Some(refused) = &refused {
-            warn!(from = request.from, cluster = %request.cluster, refused, "not bound");
+            warn!(from = request.from, cluster = %request.cluster, refused, "refused to bind to a cluster");
         }
         let (node, name) = (state.id().0, state.name().to_owned());
         Ok(Response::new(pb::BindReply {
@@ -192,19 +192,18 @@ impl Peer for PeerService {
         let state = &self.state;
         let request = request.into_inner();
         let asked = convert::cluster_id(&request.cluster)
-            .ok_or_else(|| Status::invalid_argument("a cluster id has sixteen bytes"))?;
+            .ok_or_else(|| Status::invalid_argument("a cluster ID must have 16 bytes"))?;
         let name = state.name().to_owned();
         let refused = match state.cluster() {
             Some(own) if state.formed() && own == asked => {
-                Some(format!("{name} is a member of this cluster already"))
+                Some(format!("{name} is already a member of this cluster"))
             }
             Some(own) if state.formed() => Some(format!(
-                "{name} is a member of cluster {own}; to move it, start it with an empty data \
-                 folder and `join`"
+                "{name} is a member of cluster {own}; to move it, start it with an empty data directory and `join`"
             )),
             Some(own) if own != asked => Some(format!(
-                "{name} is bound to cluster {own}; if that never came to be, run `trellis member \
-                 unbind` on {name}"
+                "{name} is bound to cluster {own}; if that cluster was never formed, run `trellis member unbind` on \
+                 {name}"
             )),
             _ => {
                 // At most as many as one message holds, and only the newest invitation counts.
@@ -226,7 +225,8 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::ChangeReply>, Status> {
         let request = request.into_inner();
         let member = request.member.clone().map(Member::from);
-        let member = member.ok_or_else(|| Status::invalid_argument("a join names the newcomer"))?;
+        let member =
+            member.ok_or_else(|| Status::invalid_argument("the join request has no member"))?;
         let state = &self.state;
         if state.leads().is_some() {
             let outcome = changes::take_in(state, member, request.level).await;
@@ -242,7 +242,7 @@ impl Peer for PeerService {
         let mut peer = state.peers.peer(leader, &address, Lane::Control)?;
         match timeout(CHANGE_TIMEOUT, peer.join(passed_on)).await {
             Ok(answer) => answer,
-            Err(_) => Err(Status::deadline_exceeded("the leader does not answer")),
+            Err(_) => Err(Status::deadline_exceeded("the leader does not respond")),
         }
     }
 
@@ -280,8 +280,9 @@ impl Peer for PeerService {
         request: Request<Streaming<pb::ForwardUp>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         // Batches are taken of the origins of who sends them only.
-        let from = sender(request.metadata())
-            .ok_or_else(|| Status::unauthenticated("a stream of batches says who sends it"))?;
+        let from = sender(request.metadata()).ok_or_else(|| {
+            Status::unauthenticated("the batch stream does not identify its sender")
+        })?;
         self.core()?
             .forward(from, request.into_inner())
             .map(Response::new)
@@ -311,7 +312,7 @@ impl Peer for PeerService {
         let report = request
             .into_inner()
             .report
-            .ok_or_else(|| Status::invalid_argument("a report says something"))?;
+            .ok_or_else(|| Status::invalid_argument("the report is empty"))?;
         reports::answer(&self.state, report).map(Response::new)
     }
 }

@@ -1,8 +1,8 @@
-//! Layer 5: what the cluster sends by itself. Webhooks bring the messages of a queue to an address, schedules put messages
-//! into queues at their times.
+//! Layer 5: webhooks, which deliver a queue's messages to a URL, and schedules, which send messages to a queue at set
+//! times.
 //!
-//! Architecture invariants: it is a client of the node like any door, and nothing of it is in the log but what a client
-//! could say. It connects to no address that is not open, whatever a name server says. Nobody else sends HTTP from a node.
+//! This crate uses the node as a frontend does, and writes only client commands to the log. It is the only source of
+//! outbound HTTP in a node, and connects only to allowed addresses, whatever DNS returns.
 
 mod metrics;
 mod notes;
@@ -85,7 +85,7 @@ impl Push {
         let dispatcher = match sender {
             Ok(sender) => Some(Dispatcher::new(node.clone(), sender, metrics)),
             Err(error) => {
-                tracing::warn!(error, "this node sends no webhooks");
+                tracing::warn!(error, "webhooks are disabled on this node");
                 None
             }
         };
@@ -111,7 +111,9 @@ impl Push {
             .await
             .is_err()
         {
-            tracing::warn!("not every receiver has answered in time; other nodes send again");
+            tracing::warn!(
+                "some webhook receivers did not respond in time; other nodes will retry"
+            );
         }
     }
 

@@ -50,18 +50,18 @@ impl PushMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "webhooks",
-            "Messages that this node has sent to the addresses of queues, by what became of them",
+            "Webhooks sent by this node, by result",
             self.deliveries.clone(),
         );
         registry.register_with_unit(
             "webhook",
-            "How long receivers took to answer",
+            "Response time of webhook receivers",
             Unit::Seconds,
             self.seconds.clone(),
         );
         registry.register(
             "webhooks_resting",
-            "Queues to whose address this node sends nothing for a while, because its receiver is not well",
+            "Queues whose webhook circuit breaker is open on this node",
             self.resting.clone(),
         );
     }

@@ -122,7 +122,7 @@ pub(crate) async fn stop_consumer(core: &Core, queue: &TubeName, endpoint: &Endp
     };
     if let Err(CommandError::Unanswered(error)) = core.execute(set).await {
         // The receiver will say it again.
-        tracing::warn!(%queue, %error, "its consumer could not be stopped");
+        tracing::warn!(%queue, %error, "cannot stop the queue's consumer");
     }
 }
 

@@ -115,7 +115,7 @@ impl SharedIdentity {
         let identity = self.get();
         let mut insert = |key, value: String| {
             let value = MetadataValue::try_from(value)
-                .map_err(|_| Status::internal("an identity is hexadecimal"))?;
+                .map_err(|_| Status::internal("a node identity must be hexadecimal"))?;
             metadata.insert(key, value);
             Ok::<_, Status>(())
         };
@@ -236,7 +236,7 @@ impl IdentityGuard {
         if !any_cluster && !self.any_target.contains(&path) && to != Some(node) {
             let asked = to.unwrap_or_default();
             return Err(Status::not_found(format!(
-                "asked for node {asked}, this is node {node}"
+                "the request is for node {asked}, but this is node {node}"
             )));
         }
 
@@ -253,7 +253,7 @@ impl IdentityGuard {
         match starts.check(from, start(FROM_START), meant_for) {
             Ok(()) => Ok(()),
             Err(Mistaken::Sender) => Err(Status::failed_precondition(format!(
-                "another process counts as node {from}"
+                "another process is registered as node {from}"
             ))),
             // The sender is about to hear who this is, and may try again at once.
             Err(Mistaken::Receiver) => Err(Status::aborted(format!(

@@ -1,9 +1,8 @@
-//! Layer 2: what nodes say to each other and what lies on their disks. Messages and services are
-//! generated from `proto/`; conversions translate them to the words of [`trellis_queue`].
+//! Layer 2: the peer protocol and disk formats. Messages and services are generated from `proto/` and converted to and
+//! from the types of [`trellis_queue`].
 //!
-//! Architecture invariant: nothing here decides anything about jobs or terms, and nothing here
-//! reads a clock or a disk. What leaves a process is protobuf with numbered fields, never a derived
-//! format. Source: design 2, 5, 12.
+//! This crate has no job or Raft logic and reads no clock or disk. Its formats are protobuf with numbered fields, so
+//! they do not depend on Rust types. See design 2, 5, 12.
 
 mod identity;
 mod names;

@@ -81,11 +81,11 @@ impl Names {
         let why = match answered.map(|answer| answer.ok().and_then(|answer| answer.clone())) {
             Ok(Some(Ok(found))) if !found.is_empty() => return Ok(found),
             Ok(Some(Err(why))) => why,
-            Ok(_) => "it has no address".to_owned(),
-            Err(_) => "the resolver is silent".to_owned(),
+            Ok(_) => "no address found".to_owned(),
+            Err(_) => "the resolver does not respond".to_owned(),
         };
         if last.is_empty() {
-            let why = format!("the name in {address} does not resolve: {why}");
+            let why = format!("cannot resolve {address}: {why}");
             return Err(io::Error::new(io::ErrorKind::NotFound, why));
         }
         Ok(last)

@@ -87,7 +87,7 @@ impl Tcp {
         let allow = self.allow.clone();
         let port = TcpListener::bind(address).await?;
         let incoming = TcpIncoming::from(port).with_nodelay(Some(true));
-        let refusals = RateLimitedLog::new("connections to the peer port are refused");
+        let refusals = RateLimitedLog::new("refusing connections to the peer port");
         let incoming = incoming.filter(move |stream| {
             let admitted = stream
                 .as_ref()

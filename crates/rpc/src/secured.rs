@@ -48,7 +48,7 @@ impl Secured {
             tls,
             required,
             troubles: Mutex::default(),
-            log: RateLimitedLog::new("connections between nodes have no TLS"),
+            log: RateLimitedLog::new("peer connections are not using TLS"),
         }))
     }
 }
@@ -75,14 +75,14 @@ impl Network for Secured {
                 this.0.log.note(&format_args!("{address}: {no_tls}"));
                 return Err(io::Error::new(
                     io::ErrorKind::PermissionDenied,
-                    format!("no TLS with it: {no_tls}"),
+                    format!("cannot establish TLS: {no_tls}"),
                 ));
             }
             // A member that has none yet is no trouble: its own word says so.
             if !no_tls.is_plain {
                 this.0
                     .log
-                    .note(&format_args!("{address}: {no_tls}; going on without"));
+                    .note(&format_args!("{address}: {no_tls}; continuing without TLS"));
                 this.0.troubles.lock().insert(address.clone(), no_tls.why);
             }
             this.0.tcp.connect(&address).await
@@ -163,7 +163,9 @@ impl Secured {
                 }
             },
             false if self.0.required => {
-                refuse(&"it comes without TLS, and peer_tls is \"required\" here");
+                refuse(
+                    &"the peer connected without TLS, but peer_tls is \"required\" on this node",
+                );
                 None
             }
             false => Some(PeerStream::new(stream)),

@@ -77,6 +77,6 @@ pub(crate) fn execute<'a>(
 async fn work_without_websocket(_: &Context<'_>, _: Request<routes::Work>) -> Result<(), Problem> {
     Err(Problem::new(
         Code::Malformed,
-        "this address is for WebSockets: connect to ws://…/v1/work",
+        "this endpoint requires a WebSocket: connect to ws://…/v1/work",
     ))
 }

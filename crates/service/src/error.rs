@@ -11,9 +11,10 @@ pub fn command_problem(error: impl Into<CommandError>) -> Problem {
         CommandError::Unanswered(Unanswered::Refused(refused)) => {
             Problem::new(Code::NotServing, refused.to_string())
         }
-        CommandError::Unanswered(Unanswered::NoMajority) => {
-            Problem::new(Code::NoMajority, "nothing was done: try again, on any node")
-        }
+        CommandError::Unanswered(Unanswered::NoMajority) => Problem::new(
+            Code::NoMajority,
+            "the request had no effect: retry it on any node",
+        ),
         CommandError::Unanswered(Unanswered::Unknown) => Problem::new(
             Code::OutcomeUnknown,
             "the request may have taken effect: retry it on any node, with the same Idempotency-Key if it has one",
@@ -24,7 +25,7 @@ pub fn command_problem(error: impl Into<CommandError>) -> Problem {
         CommandError::FeatureLevel(refused) => Problem::new(Code::UpgradeUnfinished, refused.why),
         CommandError::Draining => Problem::new(
             Code::NotServing,
-            "this node takes no messages (SIGUSR1): send it to another one",
+            "this node refuses new messages (SIGUSR1): send the message to another node",
         ),
         CommandError::UnexpectedReply => Problem::unexpected(),
     }
@@ -34,11 +35,14 @@ pub fn command_problem(error: impl Into<CommandError>) -> Problem {
 pub(crate) fn forward_problem(group: GroupId, error: ForwardError) -> Problem {
     match error {
         ForwardError::Unreached => {
-            let detail = format!("group {group} has it, and none of its nodes serves anybody now");
+            let detail = format!(
+                "the request belongs to group {group}, and none of its nodes is serving requests"
+            );
             Problem::new(Code::NoMajority, detail)
         }
         ForwardError::Older => {
-            let detail = format!("group {group} has it, and its nodes run an older version");
+            let detail =
+                format!("the request belongs to group {group}, whose nodes run an older version");
             Problem::new(Code::UpgradeUnfinished, detail)
         }
         ForwardError::Unknown => command_problem(Unanswered::Unknown),

@@ -18,7 +18,8 @@ pub(crate) fn request_id(
     let key = key.as_bytes();
     let max = limits::IDEMPOTENCY_KEY_BYTES_MAX;
     if !(1..=max).contains(&key.len()) || !key.iter().all(u8::is_ascii_graphic) {
-        let detail = format!("allowed are 1 to {max} letters, digits and signs, without spaces");
+        let detail =
+            format!("the key must have 1 to {max} printable ASCII characters and no spaces");
         return Err(Problem::malformed("Idempotency-Key", detail));
     }
     Ok(Some(managed::Request {

@@ -77,7 +77,7 @@ impl LocalQueues {
     }
 
     pub(crate) fn node(&self) -> Result<&Node, Problem> {
-        let starting = || Problem::new(Code::NotServing, "the node is starting, or quarantined");
+        let starting = || Problem::new(Code::NotServing, "the node is starting or quarantined");
         self.0.node.get().ok_or_else(starting)
     }
 
@@ -87,7 +87,7 @@ impl LocalQueues {
     }
 
     pub(crate) fn push(&self) -> Result<&Push, Problem> {
-        let starting = || Problem::new(Code::NotServing, "the node is starting, or quarantined");
+        let starting = || Problem::new(Code::NotServing, "the node is starting or quarantined");
         self.0.push.get().ok_or_else(starting)
     }
 

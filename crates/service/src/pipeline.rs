@@ -53,7 +53,7 @@ impl QueueService {
     /// Handles a request. Only the group that executes it parses it. Dropping the future cancels a waiting pull.
     pub async fn call_raw(&self, caller: &Caller, raw: &RawRequest) -> RawResponse {
         let Some((id, route, params)) = routes::find(raw) else {
-            return Problem::new(Code::RouteNotFound, "/v1/openapi.json lists what there is")
+            return Problem::new(Code::RouteNotFound, "/v1/openapi.json lists all endpoints")
                 .into();
         };
         let queue = params.get("queue").ok();

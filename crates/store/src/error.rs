@@ -9,7 +9,7 @@ use trellis_rpc::ClusterId;
 pub enum OpenError {
     /// Another process has it.
     #[error(
-        "the data folder {} is in use{}; stop that process first, or give this node a folder of its own",
+        "the data directory {} is in use{}; stop that process first, or give this node another directory",
         dir.display(),
         match pid { Some(pid) => format!(" by process {pid}"), None => String::new() }
     )]
@@ -22,7 +22,8 @@ pub enum OpenError {
 
     /// A later Trellis wrote it.
     #[error(
-        "the data folder {} has format {found}, this binary reads up to {known}; start the newer Trellis that wrote it (docs/errors/feature-level.md)",
+        "the data directory {} has format {found}, but this binary reads only formats up to {known}; use the newer \
+         version of Trellis that wrote it (docs/errors/feature-level.md)",
         dir.display()
     )]
     NewerFormat {
@@ -36,7 +37,9 @@ pub enum OpenError {
 
     /// An earlier Trellis wrote it, and nothing of this one reads it.
     #[error(
-        "the data folder {} has format {found}, this binary reads {known} and newer; start the older Trellis that wrote it, or give this node an empty folder: it joins anew and gets everything from the others",
+        "the data directory {} has format {found}, but this binary reads only format {known} and newer; use the \
+         older version of Trellis that wrote it, or give this node an empty directory so that it rejoins and copies \
+         the data from the other nodes",
         dir.display()
     )]
     OlderFormat {
@@ -50,7 +53,8 @@ pub enum OpenError {
 
     /// There is something, but not ours.
     #[error(
-        "the data folder {} has data but no valid FORMAT file, so it is not a Trellis folder (or a damaged one); give this node an empty folder",
+        "the data directory {} has data but no valid FORMAT file, so it is damaged or does not belong to Trellis; \
+         give this node an empty directory",
         dir.display()
     )]
     NoFormat {
@@ -60,9 +64,10 @@ pub enum OpenError {
 
     /// There is something of somebody else's, and nothing of ours.
     #[error(
-        "the data folder {} holds {found}{}; nothing was changed: give this node an empty folder, or the one it had",
+        "the data directory {} contains {found}{}; nothing was changed: give this node an empty directory, or its \
+         previous one",
         dir.display(),
-        if *is_node { ", which is a node's own data folder (is it meant to be that one?)" } else { ", which is not Trellis'" }
+        if *is_node { ", which is itself a node's data directory (did you mean that one?)" } else { ", which does not belong to Trellis" }
     )]
     NotOurs {
         /// Which folder.
@@ -75,7 +80,7 @@ pub enum OpenError {
 
     /// A backup was being unpacked into it.
     #[error(
-        "a restore into the data folder {} was interrupted: run `trellis restore` again",
+        "a restore into the data directory {} was interrupted: run `trellis restore` again",
         dir.display()
     )]
     HalfRestored {
@@ -85,7 +90,8 @@ pub enum OpenError {
 
     /// Only an empty folder will do.
     #[error(
-        "the data folder {} holds a node already; nothing was changed: `trellis restore` makes a new cluster, in an empty folder",
+        "the data directory {} already contains a node; nothing was changed: `trellis restore` creates a new \
+         cluster and requires an empty directory",
         dir.display()
     )]
     HoldsNode {
@@ -119,7 +125,7 @@ pub enum OpenError {
 
     /// A note says that the node is out.
     #[error(
-        "the data folder {} is quarantined: {why}",
+        "the data directory {} is quarantined: {why}",
         dir.display()
     )]
     Quarantined {
@@ -130,7 +136,7 @@ pub enum OpenError {
     },
 
     /// Nothing to rebuild.
-    #[error("the data folder {} holds no node", dir.display())]
+    #[error("the data directory {} contains no node", dir.display())]
     NoNode {
         /// Which folder.
         dir: PathBuf,
@@ -164,11 +170,12 @@ pub enum IdentityError {
 
     /// Only an unformed node may be unbound.
     #[error(
-        "this node has log entries, so it stays bound to its cluster; give it an empty data folder to start anew"
+        "this node has log entries and cannot be unbound from its cluster; give it an empty data directory to start \
+         over"
     )]
     HasLog,
 
     /// It could not be written; the process is about to end.
-    #[error("the identity could not be written")]
+    #[error("cannot write the node's identity")]
     Io(#[from] io::Error),
 }

@@ -61,7 +61,7 @@ impl Failure {
         let reason = format!("{what}: {error}");
         match error.kind() {
             io::ErrorKind::StorageFull => self.stop(format_args!(
-                "the disk is full; make room, and start this node again ({reason})"
+                "the disk is full; free some space and restart this node ({reason})"
             )),
             io::ErrorKind::InvalidData => self.damaged(reason),
             _ => self.stop(reason),
@@ -76,7 +76,7 @@ impl Failure {
             let noted = self.folder.as_deref().map(|folder| note.write(folder));
             if let Some(Err(error)) = noted {
                 // The next start finds the damage itself, or fails as well.
-                tracing::error!(%error, "the quarantine can't be noted");
+                tracing::error!(%error, "cannot record the quarantine");
             }
         });
         io::Error::new(io::ErrorKind::InvalidData, ended)

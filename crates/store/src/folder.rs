@@ -88,7 +88,7 @@ fn refuse_a_half(dir: &Path) -> Result<(), OpenError> {
         return Err(OpenError::HalfRestored { dir });
     }
     fs::remove_file(dir.join(RESTORING)).map_err(|source| OpenError::Io {
-        what: "can't clear the data folder",
+        what: "cannot clear the data directory",
         dir,
         source,
     })
@@ -102,7 +102,7 @@ pub(crate) struct FolderLock {
 /// Makes the folder if need be and locks it.
 pub(crate) fn lock_made(dir: &Path) -> Result<FolderLock, OpenError> {
     fs::create_dir_all(dir).map_err(|source| OpenError::Io {
-        what: "can't make the data folder",
+        what: "cannot create the data directory",
         dir: dir.to_owned(),
         source,
     })?;
@@ -119,7 +119,7 @@ fn refuse_a_strangers(dir: &Path) -> Result<(), OpenError> {
         return Ok(());
     }
     let failed = |source| OpenError::Io {
-        what: "can't read the data folder",
+        what: "cannot read the data directory",
         dir: dir.to_owned(),
         source,
     };
@@ -163,9 +163,10 @@ pub(crate) fn claim(dir: &Path) -> Result<Format, OpenError> {
                     dir: dir.to_owned(),
                 });
             }
-            write_format(dir, FORMAT_MIN).map_err(at("can't write FORMAT in the data folder"))?;
+            write_format(dir, FORMAT_MIN)
+                .map_err(at("cannot write FORMAT in the data directory"))?;
             if let Some(parent) = dir.parent().filter(|p| !p.as_os_str().is_empty()) {
-                sync_dir(parent).map_err(at("can't sync the folder above the data folder"))?;
+                sync_dir(parent).map_err(at("cannot sync the parent of the data directory"))?;
             }
             FORMAT_MIN
         }
@@ -174,7 +175,7 @@ pub(crate) fn claim(dir: &Path) -> Result<Format, OpenError> {
                 dir: dir.to_owned(),
             });
         }
-        Err(error) => return Err(at("can't read FORMAT in the data folder")(error)),
+        Err(error) => return Err(at("cannot read FORMAT in the data directory")(error)),
     };
     Ok(Format {
         folder: dir.to_owned(),
@@ -184,7 +185,7 @@ pub(crate) fn claim(dir: &Path) -> Result<Format, OpenError> {
 
 pub(crate) fn lock(dir: &Path) -> Result<FolderLock, OpenError> {
     let io_error = |source| OpenError::Io {
-        what: "can't open LOCK in the data folder",
+        what: "cannot open LOCK in the data directory",
         dir: dir.to_owned(),
         source,
     };
@@ -276,7 +277,7 @@ mod tests {
         assert!(refused(above.path()).contains("holds a.txt"));
         fs::write(above.path().join("node-0/FORMAT"), "").unwrap();
         let why = refused(above.path());
-        assert!(why.contains("is it meant to be"), "{why}");
+        assert!(why.contains("did you mean"), "{why}");
         assert!(why.contains("node-0"), "{why}");
         assert!(!above.path().join("LOCK").exists());
 

@@ -89,7 +89,7 @@ impl IdentityStore {
         let present = match read.map_err(&damaged)? {
             Some(identity) => identity,
             None if !log.is_virgin() => {
-                return Err(damaged(codec::invalid("a log without an identity")));
+                return Err(damaged(codec::invalid("the log has no node identity")));
             }
             None => {
                 let drawn = StoredIdentity {
@@ -235,7 +235,7 @@ impl IdentityStore {
         let mut changed = present.clone();
         how(&mut changed);
         if let Err(error) = write(self.shared.engine.as_ref(), &changed) {
-            let what = "the node's identity can't be written";
+            let what = "cannot write the node's identity";
             return Err(self.shared.failure.because(what, &error));
         }
         *present = changed.clone();
@@ -258,7 +258,7 @@ pub fn bind_copy(dir: &Path, cluster: ClusterId) -> Result<(), OpenError> {
     }
     let opened = Store::open(dir, StoreOptions::default())?;
     opened.meta.rebind(cluster).map_err(|source| OpenError::Io {
-        what: "can't bind the node in",
+        what: "cannot bind the node in",
         dir: dir.to_owned(),
         source,
     })
@@ -302,11 +302,11 @@ fn decode(raw: &[u8]) -> io::Result<StoredIdentity> {
         [] => Ok(None),
         bytes => match bytes.try_into() {
             Ok(bytes) => Ok(Some(ClusterId(u128::from_be_bytes(bytes)))),
-            Err(_) => Err(codec::invalid("a cluster id of a wrong length")),
+            Err(_) => Err(codec::invalid("the cluster ID has an invalid length")),
         },
     };
     if record.node == 0 {
-        return Err(codec::invalid("an identity without a node id"));
+        return Err(codec::invalid("the identity has no node ID"));
     }
     Ok(StoredIdentity {
         node: NodeId(record.node),

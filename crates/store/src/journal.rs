@@ -52,14 +52,14 @@ pub(crate) fn check(dir: &Path) -> io::Result<()> {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            return Err(codec::invalid("CURRENT is no text"));
+            return Err(codec::invalid("CURRENT is not valid UTF-8"));
         }
         Err(error) => return Err(error),
     };
     let name = name
         .strip_suffix('\n')
         .filter(|name| is_numbered(name.strip_prefix("MANIFEST-")))
-        .ok_or_else(|| codec::invalid(format!("CURRENT says {name:?}")))?;
+        .ok_or_else(|| codec::invalid(format!("CURRENT has invalid content {name:?}")))?;
     let journal = match fs::read(dir.join(name)) {
         Ok(journal) => journal,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -76,12 +76,12 @@ pub(crate) fn check(dir: &Path) -> io::Result<()> {
             tracing::warn!(
                 name,
                 bytes = journal.len() - at,
-                "a power cut left the last write unfinished; nothing relied on it and it is dropped"
+                "discarding an incomplete last write left by a power failure; nothing depended on it"
             );
             Ok(())
         }
         End::Damaged(at) => Err(codec::invalid(format!(
-            "{name} is damaged at byte {at}, and that is not its end"
+            "{name} is damaged at byte {at}, before its last record"
         ))),
     }
 }

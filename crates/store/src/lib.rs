@@ -1,13 +1,16 @@
-//! Layer 4: what a node keeps. The only place that knows RocksDB.
+//! Layer 4: a node's persistent storage, and the only user of RocksDB.
 //!
-//! A data folder holds `LOCK`, `FORMAT`, `log/` (the raft log and the node's identity, synced, in
-//! files of our own), `state/<generation>/` (the mirror of the machine in RocksDB, written behind
-//! apply), `state/CURRENT`, `snapshots/<id>/`, `members`; `quarantine` while the node is out, and
-//! `evidence/<time>/` with what was in the folder before it was rebuilt.
+//! A data directory contains:
 //!
-//! Architecture invariant: nothing here decides anything about jobs or terms. It keeps what it is
-//! given, in order, and says so when it is on disk; when the disk fails it stops the process.
-//! Source: design 10 to 12.
+//! - `LOCK`, `FORMAT` and `members`
+//! - `log/`: the Raft log and the node's identity, in synced segment files
+//! - `state/CURRENT` and `state/<generation>/`: a copy of the state machine in RocksDB, written asynchronously
+//! - `snapshots/<id>/`
+//! - `quarantine`, while the node is quarantined
+//! - `evidence/<time>/`: the contents of the directory before a rebuild
+//!
+//! This crate has no job or Raft logic. It stores data in order, reports when it is durable, and stops the process if
+//! the disk fails. See design 10 to 12.
 
 mod backup;
 mod codec;

@@ -45,13 +45,13 @@ impl LogMetrics {
         let registry = registry.sub_registry_with_prefix("log");
         registry.register_with_unit(
             "sync",
-            "How long one write of the raft log with its sync took",
+            "Duration of a raft log write, including its sync",
             Unit::Seconds,
             self.sync_seconds.clone(),
         );
         registry.register(
             "entries_per_sync",
-            "Raft entries written with one sync",
+            "Raft entries written per sync",
             self.entries_per_sync.clone(),
         );
         registry.register("entries", "Raft entries written", self.entries.clone());
@@ -75,12 +75,12 @@ impl LogMetrics {
         );
         registry.register(
             "flushed_index",
-            "Newest raft index on this node's disk",
+            "Latest raft index on this node's disk",
             self.flushed_index.clone(),
         );
         registry.register(
             "disk_reads",
-            "Reads of the raft log that memory could not answer",
+            "Raft log reads that were not served from memory",
             self.disk_reads.clone(),
         );
     }
@@ -143,7 +143,7 @@ impl StateMetrics {
         let registry = registry.sub_registry_with_prefix("state");
         registry.register(
             "windows",
-            "Windows of changes written",
+            "Batches of state changes (windows) written",
             self.windows.clone(),
         );
         registry.register(
@@ -159,18 +159,18 @@ impl StateMetrics {
         );
         registry.register(
             "annihilated_jobs",
-            "Jobs that were gone before a window could write them",
+            "Jobs deleted before they were written to the state on disk",
             self.annihilated.clone(),
         );
         registry.register_with_unit(
             "window",
-            "How long one write of a window took",
+            "Duration of a window write",
             Unit::Seconds,
             self.window_seconds.clone(),
         );
         registry.register_with_unit(
             "flush",
-            "How long one flush took",
+            "Duration of a flush",
             Unit::Seconds,
             self.flush_seconds.clone(),
         );
@@ -192,7 +192,7 @@ impl StateMetrics {
         registry.register("snapshots", "Snapshots built", self.snapshots.clone());
         registry.register_with_unit(
             "owed",
-            "Bytes of bodies owed to connections",
+            "Bytes of bodies waiting to be sent to clients",
             Unit::Bytes,
             self.owed_bytes.clone(),
         );

@@ -25,7 +25,7 @@ pub(crate) fn make_private(dir: &Path) {
         tracing::warn!(
             count = refused.count,
             first,
-            "other users of this machine may read jobs: the data folder's modes can't be changed"
+            "cannot change the permissions of the data directory; other users of this machine may be able to read jobs"
         );
     }
 }

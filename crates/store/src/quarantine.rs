@@ -121,7 +121,7 @@ impl std::fmt::Display for Quarantine {
 /// [`OpenError`]: it is in use, it holds no node, or the file system refused something.
 pub fn rebuild(dir: &Path) -> Result<PathBuf, OpenError> {
     let failed = |source| OpenError::Io {
-        what: "can't clear the data folder",
+        what: "cannot clear the data directory",
         dir: dir.to_owned(),
         source,
     };
@@ -141,7 +141,7 @@ pub fn rebuild(dir: &Path) -> Result<PathBuf, OpenError> {
             },
         ) => note,
         Some(was) => rebuilding(dir, was.why),
-        None => rebuilding(dir, "rebuilt by hand".to_owned()),
+        None => rebuilding(dir, "rebuild requested by an operator".to_owned()),
     };
     note.write(dir).map_err(failed)?;
     finish(dir, &note).map_err(failed)
@@ -195,7 +195,7 @@ pub fn is_being_rebuilt(dir: &Path) -> bool {
 /// Goes on with a rebuilding that was noted. The note goes last.
 pub(crate) fn finish(dir: &Path, note: &Quarantine) -> io::Result<PathBuf> {
     let QuarantineKind::Rebuilding(into) = &note.kind else {
-        return Err(io::Error::other("nothing is being rebuilt"));
+        return Err(io::Error::other("no rebuild is in progress"));
     };
     let evidence = dir.join(EVIDENCE).join(into);
     fs::create_dir_all(&evidence)?;

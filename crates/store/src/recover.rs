@@ -44,7 +44,7 @@ impl Survivor {
             return Err(no_node());
         }
         let failed = |source| OpenError::Io {
-            what: "can't read the log in",
+            what: "cannot read the log in",
             dir: dir.to_owned(),
             source,
         };

@@ -53,7 +53,7 @@ pub(crate) fn instance_options() -> (Options, Troubles) {
 /// A family that the instance was opened with.
 pub(crate) fn family<'a>(db: &'a DB, name: &str) -> io::Result<&'a impl AsColumnFamilyRef> {
     db.cf_handle(name)
-        .ok_or_else(|| io::Error::other(format!("RocksDB has no family {name}")))
+        .ok_or_else(|| io::Error::other(format!("RocksDB has no column family {name}")))
 }
 
 /// A flush or compaction that failed in the background shows nowhere else until it is too late.
@@ -66,7 +66,7 @@ pub(crate) fn health(db: &DB, troubles: &Troubles) -> io::Result<()> {
             }
             Some(damage) => io::Error::new(io::ErrorKind::InvalidData, damage.clone()),
             None => io::Error::other(format!(
-                "RocksDB had {count} background error(s); its warnings say which"
+                "RocksDB reported {count} background error(s); see its warnings in the log"
             )),
         }),
         Err(error) => Err(io_error(error)),

@@ -83,7 +83,7 @@ impl Store {
         let failure = Failure::new(&options, Some(dir.to_owned()));
         let gate = Arc::new(Gate::new());
 
-        let log_failed = |error| failed(dir, "can't open the log in", error, Part::Log);
+        let log_failed = |error| failed(dir, "cannot open the log in", error, Part::Log);
         let engine = Segments::open(&dir.join("log"), &options.log).map_err(log_failed)?;
         let is_new = IdentityStore::is_new(&engine).map_err(log_failed)?;
         if is_new && dir.join("state/CURRENT").exists() {
@@ -91,7 +91,7 @@ impl Store {
             // a node that has forgotten its votes.
             return Err(OpenError::LogDamaged {
                 dir: dir.to_owned(),
-                detail: "it is empty although there is a state".to_owned(),
+                detail: "it is empty although a state exists".to_owned(),
             });
         }
         let engine = wrap(Arc::new(engine));
@@ -99,7 +99,7 @@ impl Store {
             .map_err(log_failed)?;
         let meta = IdentityStore::open(engine, log.clone(), failure.clone(), log_failed)?;
 
-        let state_failed = |error| failed(dir, "can't open the state in", error, Part::State);
+        let state_failed = |error| failed(dir, "cannot open the state in", error, Part::State);
         let state_folder = dir.join("state");
         let state = StateMirror::open(
             &state_folder,
@@ -131,7 +131,7 @@ impl Store {
 /// What a note in the folder says; `Some` if it may be opened all the same.
 fn look_for_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
     let failed = |source| OpenError::Io {
-        what: "can't read the quarantine's note in",
+        what: "cannot read the quarantine file in",
         dir: dir.to_owned(),
         source,
     };
@@ -148,7 +148,7 @@ fn look_for_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
             let evidence = quarantine::finish(dir, &note).map_err(failed)?;
             tracing::warn!(
                 evidence = %evidence.display(),
-                "this node is being rebuilt: what it held was moved aside, and it starts as a new one"
+                "rebuilding this node: its data was moved aside, and it starts as a new node"
             );
             Ok(None)
         }
@@ -159,7 +159,7 @@ fn look_for_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
 fn note_damage(dir: &Path, why: String) {
     if let Err(error) = Quarantine::damaged(why).write(dir) {
         // The next start finds the damage again.
-        tracing::error!(%error, "the quarantine can't be noted");
+        tracing::error!(%error, "cannot record the quarantine");
     }
 }
 
@@ -197,7 +197,7 @@ fn check_together(
     let installed = pointer.and_then(|pointer| pointer.installed);
     if applied > last.max(installed) {
         return Err(format!(
-            "it ends with entry {} although the state has seen entry {}",
+            "it ends with entry {}, but the state has applied entry {}",
             shown(last),
             shown(applied)
         ));
@@ -205,7 +205,7 @@ fn check_together(
     let purged = log.purged_index();
     if purged > applied {
         return Err(format!(
-            "it begins behind entry {} although the state has only seen entry {}",
+            "it begins after entry {}, but the state has applied only entry {}",
             shown(purged),
             shown(applied)
         ));

@@ -1,7 +1,7 @@
-//! Layer 0: identifiers, units and limits that every layer above uses.
+//! Layer 0: the identifiers, units and limits that all other layers share.
 //!
-//! Architecture invariant: this crate knows no clock, no I/O, no allocation strategy and no other
-//! crate of the project. A value of one of its checked types is the proof that the check was made.
+//! This crate uses no clock, I/O or other Trellis crate. Its checked types are validated on construction, so every
+//! value is valid.
 
 pub mod limits;
 pub mod seeded;

@@ -22,10 +22,10 @@ pub enum BadTubeName {
     #[error("a tube name must not start with '-'")]
     LeadingHyphen,
     /// More than 200 bytes.
-    #[error("a tube name has at most 200 bytes, this one has {0}")]
+    #[error("a tube name must not exceed 200 bytes, but this one has {0}")]
     TooLong(usize),
     /// A byte outside the alphabet.
-    #[error("a tube name consists of letters, digits and - + / ; . $ _ ( )")]
+    #[error("a tube name may contain only letters, digits and - + / ; . $ _ ( )")]
     Alphabet,
 }
 

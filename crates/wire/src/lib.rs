@@ -1,8 +1,7 @@
-//! Layer 1: codecs that have never met a socket. Bytes go in, requests or replies come out, and
-//! the other way round.
+//! Layer 1: codecs for the beanstalkd protocol, its binlog and Adf.
 //!
-//! Architecture invariants: no I/O, no clock, no tokio, no unordered map; nothing in here can
-//! panic on input, and no memory is taken for bytes that a peer merely announces.
+//! This crate uses no I/O, clock, tokio or unordered maps. It must not panic on any input, and allocates only for bytes
+//! that were received, not for lengths that a peer announces.
 
 pub mod adf;
 pub mod beanstalk;

@@ -72,9 +72,9 @@ fn refused(encoding: Encoding, form: Form, frame: &[u8]) -> Reply {
 fn whoever_can_be_told_is_told_what_is_wrong() {
     for (encoding, form) in FORMS {
         for (action, id, queue, why) in [
-            ("push", "1", "q", "there is no action"),
-            ("pull", "1", "no name", "the queue's name is not allowed"),
-            ("pull", "1", "", "the queue's name is not allowed"),
+            ("push", "1", "q", "unknown action"),
+            ("pull", "1", "no name", "invalid queue name"),
+            ("pull", "1", "", "invalid queue name"),
             ("pull", "", "q", "the requestid has 0"),
         ] {
             let reply = refused(encoding, form, &form.request(action, id, queue, b""));
@@ -87,7 +87,7 @@ fn whoever_can_be_told_is_told_what_is_wrong() {
     let reply = refused(Encoding::Json, Form::Json, &asks(Form::Json));
     assert_eq!(
         reply.result,
-        "the requestid has 33 characters; allowed are 1 to 32"
+        "the requestid has 33 characters; expected 1 to 32"
     );
     assert!(Encoding::Binary.read(&asks(Form::Binary)).is_ok());
 
@@ -96,13 +96,13 @@ fn whoever_can_be_told_is_told_what_is_wrong() {
     let reply = refused(Encoding::Binary, Form::Binary, &push);
     assert_eq!(
         reply.result,
-        "there are bytes behind the end of the request"
+        "unexpected bytes after the end of the request"
     );
     for end in 4..push.len() - 1 {
         let reply = refused(Encoding::Binary, Form::Binary, &push[..end]);
         assert_eq!(
             (&*reply.id, &*reply.result),
-            ("1", "the frame is cut short")
+            ("1", "the frame is truncated")
         );
     }
     for end in 0..4 {

@@ -141,7 +141,7 @@ fn an_interrupted_apply_reports_its_changes_and_secrets_and_can_be_continued() {
     let done = report["queues"].as_array().expect("queues").len();
     shell
         .run("apply -f -", &file)
-        .has(0, &format!("{} changed, {done} as they were", 101 - done));
+        .has(0, &format!("{} changed, {done} unchanged", 101 - done));
 }
 
 #[test]

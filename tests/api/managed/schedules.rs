@@ -28,7 +28,7 @@ fn a_run_is_shown_as_failed_and_stays_owed_until_its_queue_accepts_it() {
     assert!(failure(queue.client).contains("closed"));
     save();
     queue.does("DELETE", "", Value::Null);
-    assert!(failure(queue.client).contains("no such queue"));
+    assert!(failure(queue.client).contains("the queue does not exist"));
     Queue::create(&cluster, "q", json!({})).reaches("/totals/sent", 1);
 }
 

@@ -10,7 +10,7 @@ use crate::{args::AdminArgs, exit::Failure, output::print};
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "flattened arguments have no help text")]
 pub enum GroupCommand {
-    /// List the groups, and which tubes they own.
+    /// List the groups and the tubes that they own.
     List {
         #[command(flatten)]
         admin: AdminArgs,
@@ -18,25 +18,29 @@ pub enum GroupCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Take a new cluster in as another group. It must never have had a job.
+    /// Add a new cluster as a group.
+    ///
+    /// The cluster must never have had a job.
     Add {
-        /// The peer address of one of its nodes, host:port.
+        /// Peer address of one of its nodes, as HOST:PORT.
         address: String,
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Remove a group that owns no tubes and has no jobs. Its number is never used again.
+    /// Remove an empty group.
+    ///
+    /// The group must own no tubes and have no jobs. Its number is never reused.
     Remove {
-        /// Its number.
+        /// Group number.
         group: u16,
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Take a cluster that was restored from a group's backup in that group's place.
+    /// Replace a group with a cluster restored from its backup.
     Replace {
-        /// The group's number.
+        /// Group number.
         group: u16,
-        /// The peer address of a node of the restored cluster, host:port.
+        /// Peer address of a node of the restored cluster, as HOST:PORT.
         address: String,
         #[command(flatten)]
         admin: AdminArgs,
@@ -92,7 +96,7 @@ fn format_groups(groups: &Value) -> String {
     let all = groups["groups"].as_array();
     for group in all.into_iter().flatten() {
         let here = match group["group"] == groups["group"] {
-            true => "  (the asked node's own)",
+            true => "  (this node's group)",
             false => "",
         };
         let addresses = list(&group["addresses"]).join(", ");
@@ -128,7 +132,7 @@ mod tests {
             "rules": [{ "pattern": "mail*", "groups": [1], "placing": true }],
         }));
         let expected = "group 0  a:1, b:1\n\
-                        group 1  c:1  (the asked node's own)\n\
+                        group 1  c:1  (this node's group)\n\
                         mail*  →  1  (being placed)\n\
                         all other tubes  →  0\n";
         assert_eq!(text, expected);

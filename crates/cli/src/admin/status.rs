@@ -119,15 +119,14 @@ fn upgrade(status: &Value) -> String {
     let behind: Vec<String> = behind.map(plain).collect();
     if !behind.is_empty() {
         let behind = behind.join(", ");
-        return format!("to level {level} when {behind} run the new version, too");
+        return format!("to level {level} after the upgrade of {behind}");
     }
     let rises = match status["rises_in_s"].as_u64() {
         Some(seconds) => format!(" in {} h {} min", seconds / 3_600, seconds / 60 % 60),
-        None => " after a day".to_owned(),
+        None => " after one day".to_owned(),
     };
     format!(
-        "to level {level}{rises}, or now by `trellis upgrade finish`; until then each node can go back to \
-         the older version"
+        "to level {level}{rises}, or immediately with `trellis upgrade finish`; until then, any node can be downgraded"
     )
 }
 
@@ -168,7 +167,7 @@ pub(super) fn readiness(report: &Value, reasons: &str) -> String {
                 .collect();
             let present = voters.iter().filter(|voter| voter["present"] == true);
             format!(
-                "ready; {} of {} voters present\n",
+                "ready; {} of {} voters reachable\n",
                 present.count(),
                 voters.len()
             )
@@ -188,7 +187,7 @@ fn absent(report: &Value) -> String {
     let lines = members.into_iter().flatten().filter_map(|member| {
         let reason = member.get("why_absent").and_then(Value::as_str)?;
         let (name, address) = (plain(&member["name"]), plain(&member["address"]));
-        Some(format!("{name} at {address} is not present: {reason}\n"))
+        Some(format!("{name} at {address} is unreachable: {reason}\n"))
     });
     lines.collect()
 }
@@ -251,8 +250,8 @@ mod tests {
         });
         assert_eq!(
             status(&ready),
-            "ready; 1 of 2 voters present\n\
-             b at b:1 is not present: no route\n\
+            "ready; 1 of 2 voters reachable\n\
+             b at b:1 is unreachable: no route\n\
              \nname: a\nterm: 3\n\
              \ndisk: free: 1, total: 2\nshoe_size: 44\n\
              \nname  node  address  version  voter  leader  present  quarantined  lag\n\
@@ -277,7 +276,7 @@ mod tests {
         );
         let ready = report(json!({ "level": 2, "behind": [], "rises_in_s": 86_399 }));
         assert!(
-            ready.contains("to level 2 in 23 h 59 min, or now by"),
+            ready.contains("to level 2 in 23 h 59 min, or immediately with"),
             "{ready}"
         );
         assert_eq!(report(Value::Null), "\nfeature_level: 1\n");

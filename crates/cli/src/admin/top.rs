@@ -25,7 +25,7 @@ use crate::{
 pub enum TubeOrder {
     /// Most ready jobs first.
     Backlog,
-    /// The longest wait first.
+    /// Oldest ready job first.
     Oldest,
     /// By name.
     Name,
@@ -98,7 +98,7 @@ fn screen(status: &Value, page: &Value, rate: Option<f64>) -> String {
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
-        "leader {}; {} ready, {} in flight, {} delayed, {} buried; {} workers wait; {} puts/s\n",
+        "leader {}; {} ready, {} in flight, {} delayed, {} buried; {} workers waiting; {} puts/s\n",
         status["leader"].as_str().unwrap_or("none"),
         count("ready"),
         count("in_flight"),

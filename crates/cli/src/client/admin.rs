@@ -86,7 +86,7 @@ impl AdminResponse {
     fn failure(&self) -> Failure {
         let message = match self.body["error"].as_str() {
             Some(error) => error.to_owned(),
-            None => format!("the node answered {}: {}", self.status, self.body),
+            None => format!("the node responded with {}: {}", self.status, self.body),
         };
         Failure::new(Exit::Failed, message)
     }

@@ -99,7 +99,7 @@ impl Client {
             return problem.into();
         }
         let message = format!(
-            "{} answered {status}, which is no API of queues (--api)",
+            "{} responded with {status} and does not appear to be the Trellis HTTP API (--api)",
             self.url
         );
         // A request forwarded to another group gets an empty 404 if that group's release lacks the route.
@@ -121,10 +121,7 @@ impl Client {
 }
 
 pub(crate) fn invalid_response(error: serde_json::Error) -> Failure {
-    Failure::new(
-        Exit::Failed,
-        format!("the answer is not understood: {error}"),
-    )
+    Failure::new(Exit::Failed, format!("invalid response: {error}"))
 }
 
 /// Validates a queue name that the user entered.

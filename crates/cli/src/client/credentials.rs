@@ -16,10 +16,10 @@ use crate::{
 /// Authentication options. The token itself is not an argument, because other local users could read it.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Credentials {
-    /// The file with the token that the port asks for; the variable TRELLIS_TOKEN may hold the token itself.
+    /// File with the access token. Alternatively, set TRELLIS_TOKEN to the token itself.
     #[arg(long, value_name = "FILE", env = "TRELLIS_TOKEN_FILE")]
     pub token_file: Option<PathBuf>,
-    /// The CA of an https:// address (PEM), if that is none of the system's.
+    /// CA certificate (PEM) for an https:// endpoint, used instead of the system's CAs.
     #[arg(long, value_name = "FILE", env = "TRELLIS_CA")]
     pub ca: Option<PathBuf>,
 }
@@ -32,7 +32,7 @@ pub(super) fn tls(ca: Option<&Path>) -> Result<TlsConfig, Failure> {
     let path = ca.unwrap_or(Path::new(SYSTEM_CAS));
     let invalid = |reason: &dyn fmt::Display| {
         let reason = format!(
-            "--ca is {} ({reason}); allowed is a file with the CA of the node's certificate",
+            "cannot use --ca {} ({reason}); expected a file with the CA of the node's certificate",
             path.display()
         );
         Failure::new(Exit::Usage, reason)
@@ -47,7 +47,7 @@ pub(super) fn tls(ca: Option<&Path>) -> Result<TlsConfig, Failure> {
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| invalid(&error))?;
     if certificates.is_empty() {
-        return Err(invalid(&"no certificate is in it"));
+        return Err(invalid(&"the file contains no certificate"));
     }
     Ok(TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&certificates))
@@ -61,7 +61,10 @@ pub(super) fn token(credentials: &Credentials) -> Result<Option<String>, Failure
         Some(path) => {
             let source = path.display().to_string();
             let invalid = |reason: &dyn fmt::Display| {
-                Failure::new(Exit::Usage, format!("--token-file is {source} ({reason})"))
+                Failure::new(
+                    Exit::Usage,
+                    format!("cannot read --token-file {source} ({reason})"),
+                )
             };
             let bytes = fs::read(path).map_err(|error| invalid(&error))?;
             let token = decode(&bytes).map_err(|reason| invalid(&reason))?;
@@ -75,7 +78,7 @@ pub(super) fn token(credentials: &Credentials) -> Result<Option<String>, Failure
     let token = token.trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         let reason = format!(
-            "{source} holds no token: one looks like trl_ID_SECRET (`trellis token create`)"
+            "{source} does not contain a token; expected trl_ID_SECRET (see `trellis token create`)"
         );
         return Err(Failure::new(Exit::Usage, reason));
     }

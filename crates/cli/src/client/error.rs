@@ -63,7 +63,7 @@ impl From<Problem> for ClientError {
     fn from(problem: Problem) -> Self {
         let message = match problem.code() {
             Code::QueueNotFound if problem.field() != Some("dead_letter_queue") => format!(
-                "{}: `trellis queues create` makes one ({})",
+                "{}: create it with `trellis queues create` ({})",
                 problem.reason(),
                 problem.code_name()
             ),
@@ -99,7 +99,7 @@ mod tests {
     fn a_missing_queue_suggests_the_command_instead_of_the_route() {
         assert_eq!(
             ClientError::from(Problem::no_queue("a;b")).failure.message,
-            "there is no queue \"a;b\": `trellis queues create` makes one (queue_not_found)"
+            "queue \"a;b\" does not exist: create it with `trellis queues create` (queue_not_found)"
         );
     }
 }

@@ -34,7 +34,7 @@ impl Failover {
             .map(|address| Client::with_read_timeout(address, credentials, Some(READ_TIMEOUT)))
             .collect::<Result<_, _>>()?;
         if clients.is_empty() {
-            return Err(Failure::new(Exit::Usage, "--api names no address"));
+            return Err(Failure::new(Exit::Usage, "--api requires an address"));
         }
         Ok(Self {
             clients,

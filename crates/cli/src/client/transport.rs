@@ -119,7 +119,7 @@ impl Client {
         let url = &self.url;
         Failure::new(
             Exit::Unreachable,
-            format!("no answer from {url} ({error}); is that a node's {port}?"),
+            format!("no response from {url} ({error}); check that this is a node's {port}"),
         )
     }
 }

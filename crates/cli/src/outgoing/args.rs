@@ -8,38 +8,42 @@ use crate::{args::CommonArgs, units::seconds};
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "flattened arguments have no help text")]
 pub enum WebhooksCommand {
-    /// Send each message of a queue to an address, signed. The secret is shown once.
+    /// Deliver a queue's messages to a URL as signed webhooks.
+    ///
+    /// A generated signing secret is shown only once.
     Set {
-        /// Which queue; it has to exist.
+        /// Name of an existing queue.
         queue: String,
-        /// Where the receiver listens. https, and on the internet unless `push_allow` opens his network.
+        /// URL of the receiver. It must be a public https URL unless its network is in `push_allow`.
         #[arg(long)]
         url: String,
-        /// At most so many at the same time; 10 unless the queue has a limit.
+        /// Maximum number of concurrent requests. Default: the queue's concurrency limit, or 10 if it has none.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         concurrency: Option<u32>,
         /// How long an outage of the receiver costs no retries: seconds, or 5m, 2h, 7d; 0 counts every failure. If
         /// omitted, the current value stays; the default is 1d.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         outage_grace: Option<u32>,
-        /// The secret that the receiver has already (whsec_…).
+        /// Use this signing secret (whsec_…) instead of generating one.
         #[arg(long, env = "TRELLIS_WEBHOOK_SECRET", hide_env_values = true)]
         secret: Option<String>,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Send the messages of a queue to nobody any more: workers pull them.
+    /// Remove a queue's webhook, so that workers can pull its messages.
     Remove {
-        /// Which queue.
+        /// Queue name.
         queue: String,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Make a new secret. The old one signs beside it for a while.
+    /// Generate a new signing secret.
+    ///
+    /// During the overlap, webhooks are signed with both the old and the new secret.
     RotateSecret {
-        /// Which queue.
+        /// Queue name.
         queue: String,
-        /// How long the old one signs, too: seconds, or 5m, 2h, 7d. A day if it is left out; 0 ends it at once.
+        /// How long the old secret stays in use: seconds, or 5m, 2h, 7d; 0 revokes it immediately. Default: 1d.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         overlap: Option<u32>,
         #[command(flatten)]
@@ -51,37 +55,43 @@ pub enum WebhooksCommand {
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "flattened arguments have no help text")]
 pub enum SchedulesCommand {
-    /// Make a schedule, and show when it will send.
+    /// Create a schedule and show its next run times.
     Create(CreateArgs),
     /// List schedules.
     List {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Send nothing until `resume`. What would have been sent meanwhile is left out.
+    /// Pause a schedule.
+    ///
+    /// Runs that are due during the pause are skipped.
     Pause {
-        /// Its name.
+        /// Schedule name.
         name: String,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Send again.
+    /// Resume a paused schedule.
     Resume {
-        /// Its name.
+        /// Schedule name.
         name: String,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Send its message now. Its times stay as they are.
+    /// Send a schedule's message now.
+    ///
+    /// Its regular run times do not change.
     Run {
-        /// Its name.
+        /// Schedule name.
         name: String,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Delete a schedule. Messages that it has sent stay.
+    /// Delete a schedule.
+    ///
+    /// Messages that it has already sent are kept.
     Remove {
-        /// Its name.
+        /// Schedule name.
         name: String,
         #[command(flatten)]
         common: CommonArgs,
@@ -91,33 +101,34 @@ pub enum SchedulesCommand {
 /// Arguments of `trellis schedules create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// Its name.
+    /// Schedule name.
     pub name: String,
-    /// When: '30 9 * * MON-FRI' (minute, hour, day, month, day of the week), or @hourly, @daily, @weekly, @monthly.
+    /// Cron expression, such as '30 9 * * MON-FRI' (minute, hour, day of month, month, day of week), or @hourly,
+    /// @daily, @weekly or @monthly.
     #[arg(long, required_unless_present = "at", conflicts_with = "at")]
     pub cron: Option<String>,
-    /// The time zone of --cron, such as Europe/Berlin; else the cluster's `schedule_zone`.
+    /// Time zone of --cron, such as Europe/Berlin. Default: the node's `schedule_zone`.
     #[arg(long, requires = "cron")]
     pub zone: Option<String>,
-    /// Once, at this moment: 2027-01-04T09:00:00+01:00.
+    /// Run once at this time, such as 2027-01-04T09:00:00+01:00.
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
-    /// The queue that gets the messages.
+    /// Queue that receives the messages.
     #[arg(long, required_unless_present = "url", conflicts_with = "url")]
     pub queue: Option<String>,
-    /// The address that gets them, as webhooks.
+    /// URL that receives the messages as webhooks.
     #[arg(long)]
     pub url: Option<String>,
-    /// What each message says, as JSON.
+    /// Message body, as JSON.
     #[arg(long, value_name = "JSON", default_value = "null")]
     pub body: String,
-    /// What happens to times at which nothing could be sent.
+    /// What to do about missed runs.
     #[arg(long, value_enum, default_value = "once")]
     pub missed: Missed,
-    /// Replace the schedule of this name, if there is one.
+    /// Replace an existing schedule with this name.
     #[arg(long)]
     pub replace: bool,
-    /// Only show when it would send.
+    /// Show the next run times without saving the schedule.
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
@@ -127,9 +138,9 @@ pub struct CreateArgs {
 /// Values of `--missed`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Missed {
-    /// One message follows, for all of them.
+    /// Send one message for all missed runs.
     Once,
-    /// They are left out.
+    /// Skip them.
     Skip,
 }
 
@@ -137,17 +148,19 @@ pub enum Missed {
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "flattened arguments have no help text")]
 pub enum OutgoingCommand {
-    /// Say whether webhooks and schedules are at work.
+    /// Show whether webhooks and schedules are active.
     Show {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Send no webhooks, and let no schedule be due.
+    /// Pause all webhooks and schedules.
     Pause {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Go on. A cluster that was restored from a backup sends nothing before this.
+    /// Resume all webhooks and schedules.
+    ///
+    /// A cluster that was restored from a backup sends nothing until you run this command.
     Resume {
         #[command(flatten)]
         common: CommonArgs,

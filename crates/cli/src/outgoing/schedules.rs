@@ -27,9 +27,7 @@ pub fn schedules(command: SchedulesCommand) -> Result<(), Failure> {
         SchedulesCommand::List { common } => list(&common),
         SchedulesCommand::Pause { name, common } => {
             let response = call::<PauseSchedule>(&name, &common)?;
-            common.print(&response, |_| {
-                format!("{name} sends nothing until it is resumed\n")
-            })
+            common.print(&response, |_| format!("{name} is paused\n"))
         }
         SchedulesCommand::Resume { name, common } => {
             common.print(&call::<ResumeSchedule>(&name, &common)?, next_runs)
@@ -37,12 +35,12 @@ pub fn schedules(command: SchedulesCommand) -> Result<(), Failure> {
         SchedulesCommand::Run { name, common } => {
             common.print(&call::<RunSchedule>(&name, &common)?, |run| {
                 let id = run.id.as_deref().unwrap_or("a message");
-                format!("{name} has sent {id}\n")
+                format!("{name} sent {id}\n")
             })
         }
         SchedulesCommand::Remove { name, common } => {
             call::<DeleteSchedule>(&name, &common)?;
-            common.print_done(&format!("{name} is deleted"));
+            common.print_done(&format!("deleted schedule {name}"));
             Ok(())
         }
     }
@@ -58,7 +56,7 @@ fn call<O: Operation<Path = ScheduleName, Body = ()>>(
 
 fn create(args: CreateArgs) -> Result<(), Failure> {
     let body = serde_json::from_str(&args.body)
-        .map_err(|error| Failure::new(Exit::Usage, format!("--body is no JSON: {error}")))?;
+        .map_err(|error| Failure::new(Exit::Usage, format!("--body is not valid JSON: {error}")))?;
     let has_secret = args.url.is_some() && !args.dry_run;
     let schedule = NewSchedule {
         cron: args.cron,
@@ -81,7 +79,10 @@ fn create(args: CreateArgs) -> Result<(), Failure> {
     }
     let response = match args.common.connect()?.call(&request) {
         Err(error) if error.is(Code::Conflict) && error.field().is_none() => {
-            let reason = format!("there is a schedule {}: --replace replaces it", args.name);
+            let reason = format!(
+                "schedule {} already exists: pass --replace to replace it",
+                args.name
+            );
             return Err(Failure::new(Exit::Failed, reason));
         }
         result => result?,
@@ -94,8 +95,8 @@ fn create(args: CreateArgs) -> Result<(), Failure> {
 
 fn next_runs(Schedule { queue, next, .. }: Schedule) -> String {
     match next.is_empty() {
-        true => format!("nothing will be sent to {queue}\n"),
-        false => format!("sends to {queue} at\n  {}\n", next.join("\n  ")),
+        true => format!("no further messages will be sent to {queue}\n"),
+        false => format!("next messages to {queue}:\n  {}\n", next.join("\n  ")),
     }
 }
 

@@ -29,12 +29,13 @@ fn run<O: Operation<Path = (), Body = (), Response = Outgoing>>(
 
 fn describe(state: OutgoingState) -> &'static str {
     match state {
-        OutgoingState::On => "webhooks and schedules are at work",
+        OutgoingState::On => "webhooks and schedules are active",
         OutgoingState::Paused => {
-            "paused: no webhooks are sent, no schedule is due (`trellis outgoing resume`)"
+            "webhooks and schedules are paused (resume them with `trellis outgoing resume`)"
         }
         OutgoingState::Restored => {
-            "this cluster was restored or recovered: nothing is sent until `trellis outgoing resume`"
+            "webhooks and schedules are paused because this cluster was restored or recovered (resume them with \
+             `trellis outgoing resume`)"
         }
     }
 }

@@ -50,7 +50,9 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
             common
                 .connect()?
                 .call(&DeleteConsumer::request(queue_name(&queue)?, ()))?;
-            common.print_done(&format!("messages of {queue} are for whoever pulls them"));
+            common.print_done(&format!(
+                "removed the webhook of {queue}; workers can pull its messages"
+            ));
             Ok(())
         }
         WebhooksCommand::RotateSecret {
@@ -70,9 +72,10 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
 /// The server returns a secret only once. If that response was lost, the secret must be rotated.
 pub(super) fn format_secret(secret: Option<&str>, queue: &str) -> String {
     match secret {
-        Some(secret) => format!("signed with {secret}: keep it, it is not shown again\n"),
+        Some(secret) => format!("signed with {secret} (save this secret; it is not shown again)\n"),
         None => format!(
-            "signed with the same secret as before; if nobody has it, `trellis webhooks rotate-secret {queue}` makes a new one\n"
+            "the signing secret is unchanged; if it is lost, create a new one with `trellis webhooks rotate-secret \
+             {queue}`\n"
         ),
     }
 }

@@ -46,11 +46,14 @@ pub(crate) fn duration(seconds: u64) -> String {
 pub(crate) fn unreachable_groups(response: &Value) -> Option<String> {
     let groups = response["silent_groups"].as_array()?;
     let groups: Vec<String> = groups.iter().map(Value::to_string).collect();
-    let suffix = "not answer: what is there is missing here";
+    let suffix = "the results are incomplete";
     match &*groups {
         [] => None,
-        [one] => Some(format!("group {one} does {suffix}\n")),
-        several => Some(format!("groups {} do {suffix}\n", several.join(", "))),
+        [one] => Some(format!("group {one} did not respond: {suffix}\n")),
+        several => Some(format!(
+            "groups {} did not respond: {suffix}\n",
+            several.join(", ")
+        )),
     }
 }
 
@@ -66,7 +69,7 @@ mod tests {
         assert_eq!(unreachable_groups(&json!({"silent_groups": []})), None);
         let warning =
             |groups| unreachable_groups(&json!({ "silent_groups": groups })).expect("a sentence");
-        assert!(warning(json!([1])).starts_with("group 1 does not answer"));
-        assert!(warning(json!([1, 2])).starts_with("groups 1, 2 do not answer"));
+        assert!(warning(json!([1])).starts_with("group 1 did not respond"));
+        assert!(warning(json!([1, 2])).starts_with("groups 1, 2 did not respond"));
     }
 }

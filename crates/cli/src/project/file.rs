@@ -72,9 +72,9 @@ struct Consumer {
     settings: Table,
 }
 
-const BINDING: &str = "a program names its queue itself";
-const BATCHES: &str = "a worker says it when it connects to /v1/work";
-const OTHER_TOOL: &str = "it is for somebody else";
+const BINDING: &str = "programs refer to queues by name";
+const BATCHES: &str = "workers set it when they connect to /v1/work";
+const OTHER_TOOL: &str = "it is not a Trellis setting";
 
 impl Project {
     /// Parses a file. Syntax errors include the line number.
@@ -130,7 +130,7 @@ impl Project {
                 return Err("a schedule has an empty name".to_owned());
             }
             if project.schedules.insert(name.clone(), fields).is_some() {
-                return Err(format!("there are two schedules {name:?}"));
+                return Err(format!("duplicate schedule {name:?}"));
             }
         }
         Ok(project)
@@ -182,7 +182,8 @@ impl Project {
             if !names.contains(name) {
                 let (queue, known) = (&consumer.queue, names.join(", "));
                 return Err(format!(
-                    "the consumer of {queue:?} has {name:?}; allowed are queue, kind, url, outage_grace_s, max_batch_size, max_batch_wait_ms, {known}"
+                    "unknown key {name:?} in the consumer of {queue:?}; expected one of queue, kind, url, \
+                     outage_grace_s, max_batch_size, max_batch_wait_ms, {known}"
                 ));
             }
             let value = match value.as_str() {
@@ -273,9 +274,9 @@ body = { kind = "daily" }
             assert_eq!(Project::read(&saved), expected);
         }
         let invalid = |bytes: &[u8]| Project::read(bytes).expect_err("no text");
-        assert!(invalid(b"a\0=\0").contains("UTF-16 without a mark"));
-        assert!(invalid(b"\xff\xfea\0=").contains("no whole UTF-16"));
-        assert!(invalid(b"a = 1\nb = \"\xfc\"").starts_with("line 2: this is no UTF-8"));
+        assert!(invalid(b"a\0=\0").contains("UTF-16 without a byte order mark"));
+        assert!(invalid(b"\xff\xfea\0=").contains("invalid UTF-16"));
+        assert!(invalid(b"a = 1\nb = \"\xfc\"").starts_with("line 2: invalid UTF-8"));
     }
 
     #[test]
@@ -286,7 +287,7 @@ body = { kind = "daily" }
         assert!(found.contains("unknown field `producer`"), "{found}");
         let found = invalid("[[queues.consumers]]\nqueue = \"a\"\nretries = 1");
         assert!(
-            found.contains("\"a\" has \"retries\"; allowed are"),
+            found.contains("unknown key \"retries\" in the consumer of \"a\"; expected"),
             "{found}"
         );
         assert!(invalid("a =\u{a0}1").contains("no-break space"));

@@ -31,7 +31,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Arguments of `trellis apply`.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// The project file (TOML); - is standard input.
+    /// Project file (TOML), or - for standard input.
     #[arg(short = 'f', long, value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
         }
     };
     for (name, reason) in &project.ignored {
-        print_text(format!("{name} has no effect here: {reason}\n"));
+        print_text(format!("{name} is ignored: {reason}\n"));
     }
     let (planned_queues, warnings) = queues::plan(&client, &project, dry_run)?;
     let planned_schedules = project.schedules.iter().map(|(name, fields)| {
@@ -119,8 +119,8 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     }
     result?;
     print_text(match dry_run {
-        true => format!("nothing was done: {changes} to change, {unchanged} as they are\n"),
-        false => format!("{changes} changed, {unchanged} as they were\n"),
+        true => format!("dry run: {changes} to change, {unchanged} unchanged\n"),
+        false => format!("{changes} changed, {unchanged} unchanged\n"),
     });
     Ok(())
 }
@@ -129,7 +129,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let invalid = |reason: &dyn std::fmt::Display| {
         Failure::new(
             Exit::Usage,
-            format!("--file is {} ({reason})", path.display()),
+            format!("cannot use --file {} ({reason})", path.display()),
         )
     };
     let input: Box<dyn Read> = match path == Path::new("-") {
@@ -140,7 +140,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let read = input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
     read.map_err(|error| invalid(&error))?;
     match bytes.len() as u64 > FILE_BYTES_MAX {
-        true => Err(invalid(&"it has more than a MiB, and is no project file")),
+        true => Err(invalid(&"a project file must not exceed 1 MiB")),
         false => Ok(bytes),
     }
 }

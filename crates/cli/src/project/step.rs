@@ -99,7 +99,7 @@ impl Step {
             text += &format!(": {}", settings.join(", "));
         }
         if let Some(secret) = &self.secret {
-            text += &format!("\n  its webhooks are signed with {secret} (shown this once)");
+            text += &format!("\n  its webhooks are signed with {secret} (shown only once)");
         }
         text + "\n"
     }

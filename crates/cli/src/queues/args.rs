@@ -17,9 +17,11 @@ use crate::{
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "flattened arguments have no help text")]
 pub enum QueuesCommand {
-    /// Make a queue; refused if there is one of that name.
+    /// Create a queue.
+    ///
+    /// Fails if the queue already exists.
     Create {
-        /// Its name. A tube of that name becomes the queue, with its jobs and workers.
+        /// Queue name. An existing tube with this name is converted and keeps its jobs and workers.
         queue: String,
         #[command(flatten)]
         confirm: ConfirmArgs,
@@ -28,17 +30,19 @@ pub enum QueuesCommand {
         #[command(flatten)]
         settings: SettingsArgs,
     },
-    /// List queues with their messages.
+    /// List queues with their message counts.
     List {
-        /// Only those whose names begin so.
+        /// List only queues whose name starts with this prefix.
         #[arg(long, default_value = "")]
         prefix: String,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Change a queue's settings, those that are named; a tube becomes a queue.
+    /// Change the settings of a queue.
+    ///
+    /// Omitted settings keep their values. A plain tube is converted to a managed queue.
     Set {
-        /// Its name; or 'mail.*' for all tubes and queues that exist by now and begin so.
+        /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that prefix.
         queue: String,
         #[command(flatten)]
         confirm: ConfirmArgs,
@@ -47,42 +51,46 @@ pub enum QueuesCommand {
         #[command(flatten)]
         settings: SettingsArgs,
     },
-    /// Make a queue a plain tube again. Its messages are deleted.
+    /// Delete a queue and its messages.
+    ///
+    /// The name then refers to a plain tube again.
     Delete {
-        /// Its name.
+        /// Queue name.
         queue: String,
         #[command(flatten)]
         confirm: ConfirmArgs,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Show a queue's settings, its messages, and how many were sent, delivered, done and dead.
+    /// Show the settings, backlog and counters of a queue.
     Stats {
-        /// Its name.
+        /// Queue name.
         queue: String,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Deliver nothing for a time; messages can still be sent.
+    /// Pause deliveries from a queue.
+    ///
+    /// Messages can still be sent to it.
     Pause {
-        /// Its name.
+        /// Queue name.
         queue: String,
-        /// How long: seconds, or 5m, 2h, 7d; until `resume` without it.
+        /// Length of the pause: seconds, or 5m, 2h, 7d. Default: until resumed.
         #[arg(long = "for", value_name = "TIME", value_parser = seconds)]
         time: Option<u32>,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// End a pause.
+    /// Resume deliveries from a queue.
     Resume {
-        /// Its name.
+        /// Queue name.
         queue: String,
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Look at messages; this changes nothing.
+    /// List messages without changing them.
     Messages {
-        /// Which queue.
+        /// Queue name.
         queue: String,
         #[command(flatten)]
         filter: FilterArgs,
@@ -91,69 +99,76 @@ pub enum QueuesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Send a message, or one for each line.
+    /// Send a message, or one message per line of input.
     Send(SendArgs),
-    /// Take messages, as a worker does. Each comes with the id of its lease, for `ack` and `fail`.
+    /// Receive messages as a worker.
+    ///
+    /// Each message has a lease ID to pass to `ack` or `fail`.
     Pull {
-        /// From which queue.
+        /// Queue name.
         queue: String,
-        /// At most so many.
+        /// Maximum number of messages.
         #[arg(long, value_name = "N", default_value_t = 1,
               value_parser = clap::value_parser!(u32).range(1..=100))]
         max: u32,
-        /// How long the work may take: seconds, or 5m, 2h; else what the queue allows. Then others get the message.
+        /// Visibility timeout, after which a message is delivered again: seconds, or 5m, 2h. Default: the queue's
+        /// processing timeout.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         timeout: Option<u32>,
-        /// How many seconds to wait for a message, at most 60.
+        /// Seconds to wait for a message, up to 60.
         #[arg(long, value_name = "SECONDS", default_value_t = 0,
               value_parser = clap::value_parser!(u32).range(..=60))]
         wait: u32,
-        /// A name for this request: repeated with it, it takes no further messages.
+        /// Key that identifies this request, so that a retry receives no additional messages.
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Say that messages are done.
+    /// Acknowledge messages, which deletes them.
     Ack {
-        /// Of which queue.
+        /// Queue name.
         queue: String,
-        /// What `pull` called their leases.
+        /// Lease IDs printed by `pull`.
         #[arg(required = true, value_name = "LEASE")]
         leases: Vec<String>,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Say that the work on messages failed: they are tried again later, or are dead.
+    /// Report failed deliveries.
+    ///
+    /// The messages are retried later, or become dead letters if they have no retries left.
     Fail {
-        /// Of which queue.
+        /// Queue name.
         queue: String,
-        /// What `pull` called their leases.
+        /// Lease IDs printed by `pull`.
         #[arg(required = true, value_name = "LEASE")]
         leases: Vec<String>,
-        /// Why; `dead-letters` shows it.
+        /// Error text, shown by `dead-letters`.
         #[arg(long, value_name = "TEXT", default_value = "")]
         error: String,
-        /// Not before: seconds, or 5m, 2h. The queue's own delay holds if it is longer.
+        /// Minimum retry delay: seconds, or 5m, 2h. The queue's backoff applies if it is longer.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         delay: Option<u32>,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Look at the messages of a queue that failed too often, wherever they are.
+    /// List the dead letters of a queue.
+    ///
+    /// Includes its buried messages and its messages in the dead-letter queue.
     DeadLetters {
-        /// The queue where they failed.
+        /// Queue in which the messages failed.
         queue: String,
         #[command(flatten)]
         page: PageArgs,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Return the messages in a dead-letter queue to where they came from.
+    /// Return the messages in a dead-letter queue to their source queues.
     Redrive {
-        /// The dead-letter queue.
+        /// Name of the dead-letter queue.
         queue: String,
-        /// Only these messages, by id; then nobody is asked.
+        /// Act only on these message IDs, without asking for confirmation.
         #[arg(value_name = "ID")]
         ids: Vec<String>,
         #[command(flatten)]
@@ -161,11 +176,13 @@ pub enum QueuesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Try the dead messages of a queue again, wherever they are.
+    /// Retry the dead letters of a queue.
+    ///
+    /// Includes its buried messages and its messages in the dead-letter queue.
     Retry {
-        /// The queue where they failed.
+        /// Queue in which the messages failed.
         queue: String,
-        /// Only these messages, by id; then nobody is asked.
+        /// Act only on these message IDs, without asking for confirmation.
         #[arg(value_name = "ID")]
         ids: Vec<String>,
         #[command(flatten)]
@@ -173,11 +190,11 @@ pub enum QueuesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Delete messages, but for those that a worker has.
+    /// Delete messages, except those in flight.
     Purge {
-        /// Of which queue.
+        /// Queue name.
         queue: String,
-        /// Only these messages, by id; then nobody is asked.
+        /// Act only on these message IDs, without asking for confirmation.
         #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels"])]
         ids: Vec<String>,
         #[command(flatten)]
@@ -192,14 +209,14 @@ pub enum QueuesCommand {
 /// Flags that filter messages.
 #[derive(Debug, Args)]
 pub struct FilterArgs {
-    /// Only those in this state. Without it `messages` and `jobs` show ready ones, `purge` and `clear` mean all that no
-    /// worker has.
+    /// Match only this state. Default: ready for `messages` and `jobs`; all states except in flight for `purge` and
+    /// `clear`.
     #[arg(long, value_enum)]
     pub state: Option<State>,
-    /// Only those with this key.
+    /// Match only messages with this key.
     #[arg(long)]
     pub key: Option<String>,
-    /// Only those with this label; may be given several times.
+    /// Match only messages with this label. Can be repeated.
     #[arg(long = "label", value_name = "NAME=VALUE")]
     pub labels: Vec<String>,
 }
@@ -207,14 +224,14 @@ pub struct FilterArgs {
 /// Values of `--state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum State {
-    /// It waits for a worker.
+    /// Available for delivery.
     Ready,
-    /// It becomes ready later.
+    /// Not yet due.
     Delayed,
-    /// A worker has it.
+    /// Delivered to a worker.
     #[value(alias = "reserved")]
     InFlight,
-    /// It failed too often, or a worker buried it.
+    /// Out of retries, or buried by a worker.
     #[value(alias = "buried")]
     Dead,
 }
@@ -222,11 +239,11 @@ pub enum State {
 /// Pagination flags.
 #[derive(Debug, Args)]
 pub struct PageArgs {
-    /// At most so many.
+    /// Maximum number of results.
     #[arg(long, value_name = "N", default_value_t = 20,
           value_parser = clap::value_parser!(u32).range(1..=100))]
     pub limit: u32,
-    /// Go on where a page before ended: its last line says how.
+    /// Cursor of the next page, printed on the last line of the previous page.
     #[arg(long, value_name = "CURSOR")]
     pub cursor: Option<String>,
 }
@@ -234,32 +251,32 @@ pub struct PageArgs {
 /// Arguments of `trellis queues send`.
 #[derive(Debug, Args)]
 pub struct SendArgs {
-    /// To which queue.
+    /// Queue name.
     pub queue: String,
-    /// The message, JSON; standard input without it.
+    /// Message body, as JSON. Default: standard input.
     pub message: Option<String>,
-    /// Each line of standard input is a message.
+    /// Send each line of standard input as a message.
     #[arg(long, conflicts_with = "message")]
     pub lines: bool,
-    /// Send the bytes as they are, even if they are empty, not JSON or not UTF-8.
+    /// Send the bytes unchanged, even if they are empty, not JSON or not UTF-8.
     #[arg(long, conflicts_with = "lines")]
     pub raw: bool,
-    /// Deliver it after so many seconds, or 5m, 2h, 7d.
+    /// Delay before delivery: seconds, or 5m, 2h, 7d.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub delay: Option<u32>,
-    /// Urgent ones have a small number; the default is 1024.
+    /// Priority; lower values are delivered first. Default: 1024.
     #[arg(long, value_name = "N")]
     pub priority: Option<u32>,
-    /// Whose message it is: what the settings --per-key-… hold for.
+    /// Message group, to which the --per-key-… settings of the queue apply (FIFO order, concurrency and fairness).
     #[arg(long)]
     pub key: Option<String>,
-    /// To find it by; may be given several times.
+    /// Label for filtering. Can be repeated.
     #[arg(long = "label", value_name = "NAME=VALUE")]
     pub labels: Vec<String>,
-    /// A second message with this id is not taken for ten minutes.
+    /// Deduplication ID: later messages with the same ID are ignored for ten minutes.
     #[arg(long, value_name = "ID", conflicts_with = "lines")]
     pub dedup_id: Option<String>,
-    /// A name for this request: repeated with it, it sends nothing twice.
+    /// Key that identifies this request, so that a retry sends no duplicates.
     #[arg(long, value_name = "KEY", conflicts_with = "lines")]
     pub idempotency_key: Option<String>,
     #[command(flatten)]
@@ -292,7 +309,7 @@ pub(super) fn parse_labels(labels: &[String]) -> Result<BTreeMap<String, String>
         let invalid = || {
             Failure::new(
                 Exit::Usage,
-                format!("--label is {label:?}; allowed is NAME=VALUE"),
+                format!("invalid --label {label:?}; expected NAME=VALUE"),
             )
         };
         let (name, value) = pair.ok_or_else(invalid)?;

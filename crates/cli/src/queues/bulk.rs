@@ -36,16 +36,16 @@ pub(crate) struct BulkAction {
 /// `trellis queues retry`
 pub(crate) const RETRY: BulkAction = BulkAction {
     verb: Verb::Retry,
-    prefix: "try",
-    suffix: " again",
-    done: "tried again",
+    prefix: "retry",
+    suffix: "",
+    done: "retried",
 };
 
 /// `trellis queues redrive`
 pub(crate) const REDRIVE: BulkAction = BulkAction {
     verb: Verb::Redrive,
     prefix: "return",
-    suffix: " to where they failed",
+    suffix: " to their source queues",
     done: "returned",
 };
 
@@ -231,7 +231,7 @@ impl BulkAction {
     fn report(self, done: u64, total: u64, common: &CommonArgs) {
         let left = match total.saturating_sub(done) {
             0 => String::new(),
-            left => format!("; {left} had changed meanwhile, or can't be"),
+            left => format!("; {left} skipped (changed in the meantime or not eligible)"),
         };
         print(&match common.json {
             true => format!("{}\n", json!({ "done": done })),

@@ -58,7 +58,7 @@ pub(crate) fn set(
         0 => {
             return Err(Failure::new(
                 Exit::Failed,
-                format!("no tube or queue begins with {prefix:?}"),
+                format!("no tube or queue name starts with {prefix:?}"),
             ));
         }
         1 => format!("change the settings of {}", names[0]),
@@ -288,7 +288,7 @@ impl<'a> Plan<'a> {
 fn exists(queue: &str) -> Failure {
     Failure::new(
         Exit::Failed,
-        format!("there is a queue {queue} already: `trellis queues set` changes it"),
+        format!("queue {queue} already exists: change it with `trellis queues set`"),
     )
 }
 
@@ -298,7 +298,7 @@ fn missing_dead_letter_queue(error: ClientError, settings: &SettingsArgs) -> Fai
             if error.field() == Some("dead_letter_queue") && error.is(Code::QueueNotFound) =>
         {
             let reason = format!(
-                "there is no queue {name} for dead letters: --create-dead-letter-queue makes it"
+                "the dead-letter queue {name} does not exist: pass --create-dead-letter-queue to create it"
             );
             Failure::new(Exit::Failed, reason)
         }

@@ -31,7 +31,7 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
     if messages > 0 || confirm.dry_run {
         check_deletable(&client, &queue)?;
         let action = format!(
-            "delete the queue {name} and its {}, {} of them with workers",
+            "delete the queue {name} and its {} ({} in flight)",
             message_count(messages),
             queue.in_flight
         );
@@ -59,7 +59,7 @@ fn check_deletable(client: &Client, queue: &Queue) -> Result<(), Failure> {
     let name = &queue.name;
     if !queue.managed {
         let reason = format!(
-            "{name} is a plain tube: `trellis tubes clear` deletes its jobs (queue_not_found)"
+            "{name} is a plain tube: delete its jobs with `trellis tubes clear` (queue_not_found)"
         );
         return Err(Failure::new(Exit::Failed, reason));
     }

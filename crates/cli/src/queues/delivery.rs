@@ -69,8 +69,10 @@ fn settle(queue: &str, outcomes: Settle, common: &CommonArgs) -> Result<(), Fail
     for (lease, result) in response.parse()?.results {
         errors.push(match result.status {
             SettleStatus::Done => continue,
-            SettleStatus::Stale => format!("{lease} had ended: its message is delivered again"),
-            SettleStatus::Unknown => format!("{lease}: there is no such message any more"),
+            SettleStatus::Stale => {
+                format!("lease {lease} has ended: its message was or will be delivered again")
+            }
+            SettleStatus::Unknown => format!("{lease}: the message no longer exists"),
         });
     }
     if common.json {

@@ -46,7 +46,7 @@ pub fn list(
     }
     let counts = client.call(&ShowQueue::request(name, ()))?.parse()?;
     print(&format!(
-        "none; all there are in {queue}: ready {}, delayed {}, in flight {}, buried {} (--state)\n",
+        "no matching messages; {queue} has ready {}, delayed {}, in flight {}, buried {} (see --state)\n",
         counts.ready, counts.delayed, counts.in_flight, counts.buried
     ));
     Ok(())
@@ -62,8 +62,7 @@ pub(super) fn dead_letters(
     let request = ListDeadLetters::request(queue_name(queue)?, ())
         .with_query(DeadLetterQuery(page_query(page)));
     common.print(&client.call(&request)?, |page| {
-        format_page(&page, dead_table)
-            .unwrap_or_else(|| format!("0 messages of {queue} failed too often\n"))
+        format_page(&page, dead_table).unwrap_or_else(|| format!("{queue} has no dead letters\n"))
     })
 }
 
@@ -79,7 +78,7 @@ fn page_query(page: &PageArgs) -> MessageQuery {
 fn format_page(page: &Messages, table: fn(&[Message]) -> String) -> Option<String> {
     let text = table(&page.messages);
     match &page.next {
-        Some(next) => Some(format!("{text}there may be more: --cursor {next}\n")),
+        Some(next) => Some(format!("{text}next page: --cursor {next}\n")),
         None => (!page.messages.is_empty()).then_some(text),
     }
 }
@@ -129,7 +128,7 @@ pub(super) fn table(messages: &[Message]) -> String {
 }
 
 fn dead_table(messages: &[Message]) -> String {
-    let header = ["id", "died", "because of", "failures", "last error", "body"].map(str::to_owned);
+    let header = ["id", "died", "reason", "failures", "last error", "body"].map(str::to_owned);
     let rows = messages.iter().map(|message| {
         let (at, reason, failures) = match &message.died {
             Some(died) => (
@@ -196,9 +195,9 @@ mod tests {
         let dead: Vec<_> = dead.iter().map(|json| message(json.get())).collect();
         assert_eq!(
             dead_table(&dead),
-            "id     died                  because of  failures  last error  body\n\
-             msg_4  2027-01-04T10:00:00Z  attempts    3         smtp        1\n\
-             msg_5  -                     buried      0         -           2\n"
+            "id     died                  reason    failures  last error  body\n\
+             msg_4  2027-01-04T10:00:00Z  attempts  3         smtp        1\n\
+             msg_5  -                     buried    0         -           2\n"
         );
     }
 }

@@ -77,7 +77,7 @@ fn format_stats(stats: Stats) -> String {
     let queue = &stats.queue;
     let mut text = match &queue.settings {
         Some(settings) => retry_summary(settings),
-        None => "a plain tube: `trellis queues set` makes it a queue".to_owned(),
+        None => "plain tube: convert it to a managed queue with `trellis queues set`".to_owned(),
     };
     text += &format!(
         "\nnow: ready {}, delayed {}, in flight {}, buried {}, bytes {}",
@@ -99,7 +99,7 @@ fn format_stats(stats: Stats) -> String {
             ("died", rates.died),
         ];
         let rates = rates.map(|(name, rate)| format!("{name} {}", json!(rate)));
-        text += &format!("in a minute: {}\n", rates.join(", "));
+        text += &format!("per minute: {}\n", rates.join(", "));
     }
     if let Some(totals) = stats.totals {
         let totals = [
@@ -117,7 +117,7 @@ fn format_stats(stats: Stats) -> String {
             ("operations", totals.operations),
         ];
         let totals = totals.map(|(name, count)| format!("{name} {count}"));
-        text += &format!("since it is a queue: {}\n", totals.join(", "));
+        text += &format!("since creation: {}\n", totals.join(", "));
     }
     text.extend(queue.settings.as_ref().map(format_settings));
     text
@@ -132,7 +132,7 @@ pub(super) fn pause(queue: &str, for_s: Option<u32>, args: &ApiArgs) -> Result<(
         None => "until `trellis queues resume`".to_owned(),
     };
     print(&format!(
-        "{queue} delivers nothing {end}; messages can still be sent\n"
+        "{queue} is paused {end}; messages can still be sent\n"
     ));
     Ok(())
 }
@@ -141,6 +141,6 @@ pub(super) fn pause(queue: &str, for_s: Option<u32>, args: &ApiArgs) -> Result<(
 pub(super) fn resume(queue: &str, args: &ApiArgs) -> Result<(), Failure> {
     args.connect()?
         .call(&ResumeQueue::request(queue_name(queue)?, ()))?;
-    print(&format!("{queue} delivers messages\n"));
+    print(&format!("{queue} is resumed\n"));
     Ok(())
 }

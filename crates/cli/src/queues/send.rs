@@ -60,7 +60,7 @@ pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
         true => failure.context("nothing was sent"),
         false => Failure::new(
             failure.exit,
-            format!("{}; --raw sends any bytes", failure.message),
+            format!("{}; use --raw to send arbitrary bytes", failure.message),
         ),
     };
     let text = decode(&bytes).map_err(|reason| hint(invalid(&reason)))?;
@@ -79,9 +79,9 @@ impl<'a> Body<'a> {
                     "; lines must end with LF or CRLF, not CR"
                 }
                 true => "",
-                false => "; a text needs quotes: '\"hello\"'",
+                false => "; strings must be quoted: '\"hello\"'",
             };
-            let reason = format!("the message is no JSON ({error}){hint}");
+            let reason = format!("the message is not valid JSON ({error}){hint}");
             Failure::new(Exit::Usage, reason)
         })?;
         Ok(Self {
@@ -259,7 +259,7 @@ fn format_ids(sent: SentMessages) -> String {
     let lines = sent.messages.into_iter().map(|message| {
         let id = message.id.unwrap_or_default();
         match message.status {
-            SendStatus::Duplicate => format!("{id} (there already)\n"),
+            SendStatus::Duplicate => format!("{id} (duplicate)\n"),
             SendStatus::New | SendStatus::Refused => format!("{id}\n"),
         }
     });

@@ -20,58 +20,60 @@ const DELAYS_SHOWN: u64 = 4;
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Settings")]
 pub struct SettingsArgs {
-    /// So many failures are forgiven, or `unlimited`: with 3, the default, a job is tried four times.
+    /// Maximum number of retries, or `unlimited`. Default: 3, which allows four attempts.
     #[arg(long, value_name = "N", value_parser = limit)]
     max_retries: Option<Limit<u64>>,
-    /// The pause after the first failure, doubled by each further one: seconds, or 5m, 2h. Default 5.
+    /// Delay after the first failure, doubled after each further one: seconds, or 5m, 2h. Default: 5.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     retry_delay: Option<u32>,
-    /// The longest such pause; default 12h.
+    /// Maximum retry delay. Default: 12h.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     retry_delay_max: Option<u32>,
-    /// The queue to which jobs go that failed too often.
+    /// Queue that receives messages that exhaust their retries.
     #[arg(long, value_name = "QUEUE")]
     pub(super) dead_letter_queue: Option<String>,
-    /// Make the dead-letter queue if there is none.
+    /// Create the dead-letter queue if it does not exist.
     #[arg(long, requires = "dead_letter_queue")]
     pub(super) create_dead_letter_queue: bool,
-    /// Have no dead-letter queue any more.
+    /// Stop using a dead-letter queue.
     #[arg(long, conflicts_with = "dead_letter_queue")]
     no_dead_letter_queue: bool,
-    /// What happens to jobs that failed too often without one. Default: drop; bury for a tube that had jobs before.
+    /// What happens to messages that exhaust their retries if there is no dead-letter queue. Default: drop, or bury for
+    /// a tube that already had jobs.
     #[arg(long, value_enum, value_name = "END")]
     exhausted: Option<Exhausted>,
-    /// How long a worker has that comes over HTTP, unless it says so itself: seconds, or 5m, 2h. Default 30.
+    /// Visibility timeout for HTTP workers that do not request their own: seconds, or 5m, 2h. Default: 30.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     processing_timeout: Option<u32>,
-    /// Drop what waits for longer: seconds, or 2h, 7d; or `unlimited`, the default.
+    /// Discard messages that wait longer than this: seconds, or 2h, 7d. Default: `unlimited`.
     #[arg(long, value_name = "TIME", value_parser = age)]
     retention: Option<Limit<u32>>,
-    /// Refuse further messages when there are so many, or `unlimited`, the default.
+    /// Maximum number of messages, above which sends are refused. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
     max_messages: Option<Limit<u64>>,
-    /// The same for the bytes of all messages.
+    /// Maximum total size of the bodies in bytes, above which sends are refused. Default: `unlimited`.
     #[arg(long, value_name = "BYTES", value_parser = limit)]
     max_bytes: Option<Limit<u64>>,
-    /// At most so many sends, deliveries and answers a day, or `unlimited`, the default.
+    /// Daily quota of sends, deliveries and settlements, above which sends are refused. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
     ops_per_day: Option<Limit<u64>>,
-    /// At most so many messages with workers at the same time, or `unlimited`, the default.
+    /// Maximum number of messages in flight. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
     concurrency: Option<Limit<u64>>,
-    /// At most so many deliveries in a time, such as 10/s or 500/1h; or `unlimited`, the default.
+    /// Delivery rate limit, such as 10/s or 500/1h. Default: `unlimited`.
     #[arg(long, value_name = "N/TIME", value_parser = rate)]
     rate: Option<Limit<Rate>>,
-    /// Of the messages with one key, at most so many with workers at the same time, or `unlimited`, the default.
+    /// Maximum number of messages in flight per key. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
     per_key_concurrency: Option<Limit<u64>>,
-    /// Of the messages with one key, the next only when the one before is done or dead; --per-key-ordered=false ends it.
+    /// Deliver the messages of each key in FIFO order, each after its predecessor is done or dead. Disable with
+    /// --per-key-ordered=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     per_key_ordered: Option<bool>,
-    /// Keys take turns, however many messages each has; --per-key-fair=false ends it.
+    /// Serve keys in round-robin order, regardless of their backlog. Disable with --per-key-fair=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     per_key_fair: Option<bool>,
-    /// Refuse messages; --closed=false ends it.
+    /// Refuse new messages. Reopen the queue with --closed=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     closed: Option<bool>,
 }
@@ -145,7 +147,7 @@ impl SettingsArgs {
 fn narrow(name: &str, flag: Option<Limit<u64>>) -> Result<Option<Limit<u32>>, Problem> {
     let convert = |value: u64| {
         u32::try_from(value).map_err(|_| {
-            let detail = format!("{name}: {value} is no whole number that is allowed here");
+            let detail = format!("{name}: {value} is out of range");
             Problem::malformed(name, detail)
         })
     };
@@ -194,18 +196,18 @@ pub(super) fn retry_summary(settings: &Settings) -> String {
     let retries = max_retries.map(u64::from);
     let delays = match (retries, delay.min(longest)) {
         (Some(0), _) => return format!("when a job fails, {last}"),
-        (_, 0) => "at once".to_owned(),
+        (_, 0) => "immediately".to_owned(),
         _ => format!("after about {}", delays(retries, delay, longest)),
     };
     match retries {
         Some(1) => {
-            format!("a job that fails is tried again {delays}; when it fails a second time, {last}")
+            format!("a failed job is retried {delays}; after the second failure, {last}")
         }
         Some(n) => format!(
-            "a job that fails is tried again {delays}; when it has failed {} times, {last}",
+            "a failed job is retried {delays}; after {} failures, {last}",
             n + 1
         ),
-        None => format!("a job that fails is tried again {delays}, without end"),
+        None => format!("a failed job is retried {delays}, with no retry limit"),
     }
 }
 
@@ -269,11 +271,11 @@ mod tests {
         };
         assert_eq!(
             shown(json!(3), 5, json!("failed"), "drop"),
-            "a job that fails is tried again after about 5s, 10s and 20s; when it has failed 4 times, it moves to failed"
+            "a failed job is retried after about 5s, 10s and 20s; after 4 failures, it moves to failed"
         );
         assert_eq!(
             shown(json!(1), 5, Value::Null, "drop"),
-            "a job that fails is tried again after about 5s; when it fails a second time, it is dropped"
+            "a failed job is retried after about 5s; after the second failure, it is dropped"
         );
         assert_eq!(
             shown(json!(0), 5, Value::Null, "bury"),
@@ -281,12 +283,12 @@ mod tests {
         );
         assert_eq!(
             shown(json!(20), 60, Value::Null, "bury"),
-            "a job that fails is tried again after about 60s, 2m, 4m, 8m, …, at most 12h; when it has failed 21 times, \
+            "a failed job is retried after about 60s, 2m, 4m, 8m, …, at most 12h; after 21 failures, \
              it is buried"
         );
         assert_eq!(
             shown(Value::Null, 0, Value::Null, "drop"),
-            "a job that fails is tried again at once, without end"
+            "a failed job is retried immediately, with no retry limit"
         );
     }
 }

@@ -37,21 +37,21 @@ const WAIT_SECONDS: u32 = 5;
 /// Arguments of `trellis worker`.
 #[derive(Debug, Args)]
 pub struct WorkerArgs {
-    /// Work for this queue. May be given several times.
+    /// Queue to consume. Can be repeated.
     #[arg(long = "queue", required = true, value_name = "QUEUE")]
     queues: Vec<String>,
-    /// What to run for each message, with `sh -c`. The message's body is its standard input; exit code 0 means
-    /// done, any other that it failed. TRELLIS_QUEUE, TRELLIS_MESSAGE_ID and TRELLIS_ATTEMPT are set.
+    /// Command to run with `sh -c` for each message. It reads the body from standard input, with TRELLIS_QUEUE,
+    /// TRELLIS_MESSAGE_ID and TRELLIS_ATTEMPT set. Exit code 0 acknowledges the message; any other reports a failure.
     #[arg(long, value_name = "COMMAND")]
     exec: String,
-    /// How many run at the same time, for each queue.
+    /// Maximum number of concurrent commands per queue.
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u16).range(1..=100))]
     concurrency: u16,
-    /// A command that takes longer is ended, and has failed: seconds, or 5m, 2h.
+    /// Time after which a command is terminated and counts as failed: seconds, or 5m, 2h.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds)]
     time_limit: u32,
-    /// The API ports of one or more nodes, with commas between them: if one does not answer the next is asked.
+    /// HTTP API endpoints of one or more nodes, separated by commas. If one does not respond, the next is used.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -99,14 +99,14 @@ pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
     // The worker must continue if standard error is closed.
     let _ = writeln!(
         io::stderr(),
-        "works for {}; ends with SIGTERM or Ctrl-C",
+        "processing messages from {}; stop with SIGTERM or Ctrl-C",
         args.queues.join(", ")
     );
     for worker in workers {
         if worker.join().is_err() {
             return Err(Failure::new(
                 Exit::Defect,
-                "a worker's thread panicked".to_owned(),
+                "a worker thread panicked".to_owned(),
             ));
         }
     }

@@ -49,7 +49,7 @@ impl Script {
     ) -> Outcome {
         let body = match body_bytes(message) {
             Ok(body) => body,
-            Err(error) => return Outcome::Failed(format!("the body can't be read: {error}")),
+            Err(error) => return Outcome::Failed(format!("cannot read the body: {error}")),
         };
         let spawned = Command::new("sh")
             .args(["-c", &self.command])
@@ -63,7 +63,7 @@ impl Script {
             .spawn();
         let mut child = match spawned {
             Ok(child) => child,
-            Err(error) => return Outcome::Failed(format!("sh can't be started: {error}")),
+            Err(error) => return Outcome::Failed(format!("cannot start sh: {error}")),
         };
         let writer = child.stdin.take().map(|mut stdin| {
             // A command need not read its input, so a closed pipe is not an error.
@@ -82,7 +82,7 @@ impl Script {
             }
             if started.elapsed() >= self.limit {
                 let limit = self.limit.as_secs();
-                break Err(Outcome::Failed(format!("it took longer than {limit} s")));
+                break Err(Outcome::Failed(format!("timed out after {limit} s")));
             }
             if renewed.elapsed() >= renew_interval {
                 renewed = Instant::now();
@@ -225,10 +225,7 @@ mod tests {
     fn a_timeout_kills_the_process_group() {
         let started = Instant::now();
         let outcome = run("sleep 60 & sleep 60", 1, || true);
-        assert_eq!(
-            outcome,
-            Outcome::Failed("it took longer than 1 s".to_owned())
-        );
+        assert_eq!(outcome, Outcome::Failed("timed out after 1 s".to_owned()));
         assert!(started.elapsed() < Duration::from_secs(30));
     }
 

@@ -167,7 +167,7 @@ impl Consensus {
             });
         }
         if !self.membership().is_voter(to) {
-            return Err(ChangeError::Refused(format!("{to} does not vote")));
+            return Err(ChangeError::Refused(format!("{to} is not a voter")));
         }
         self.0
             .raft

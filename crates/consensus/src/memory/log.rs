@@ -96,7 +96,7 @@ impl MemoryLog {
             {
                 let inner = self.0.lock();
                 if inner.failing {
-                    return Err(io::Error::other("the sync failed, as the test wants"));
+                    return Err(io::Error::other("injected sync failure"));
                 }
                 if !inner.held && !inner.dead {
                     return Ok(());
@@ -181,7 +181,7 @@ impl Inner {
             return false;
         };
         if self.failing {
-            flushed.io_completed(Err(io::Error::other("the sync failed, as the test wants")));
+            flushed.io_completed(Err(io::Error::other("injected sync failure")));
             return true;
         }
         // A truncation may have come in between.
@@ -234,7 +234,9 @@ impl RaftLogStorage<TypeConfig> for MemoryLog {
             for mut entry in entries {
                 let index = entry.index();
                 if next.is_some_and(|next| next != index) {
-                    return Err(io::Error::other(format!("entry {index} leaves a hole")));
+                    return Err(io::Error::other(format!(
+                        "entry {index} would leave a gap in the log"
+                    )));
                 }
                 next = Some(index + 1);
                 entry.seal();

@@ -108,7 +108,7 @@ impl Cable {
 
     fn front(&self, to: NodeId) -> Answered<Front> {
         if self.network.gone(self.from) != self.gone_before {
-            return Err(TransportError::Unreachable("this process is gone".into()));
+            return Err(TransportError::Unreachable("the process has exited".into()));
         }
         let front = self.network.0.fronts.lock().get(&to).cloned();
         front.ok_or_else(|| TransportError::Unreachable("connection refused".into()))

@@ -235,7 +235,7 @@ impl StateStore for MemoryState {
     ) -> io::Result<()> {
         let mut inner = self.0.inner.lock();
         if inner.failing {
-            return Err(io::Error::other("the write failed, as the test wants"));
+            return Err(io::Error::other("injected write failure"));
         }
         let mut window = Window {
             applied,
@@ -354,7 +354,7 @@ impl StateStore for MemoryState {
             let received: Box<dyn Any> = received;
             let received = received
                 .downcast::<MemoryReceiver>()
-                .map_err(|_| io::Error::other("a receiver of another store"))?;
+                .map_err(|_| io::Error::other("the receiver belongs to another store"))?;
             let file = received.data.freeze();
             let image = Image::decode(file.clone())?;
             if image.applied != Some(expected) {

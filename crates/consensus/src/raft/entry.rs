@@ -28,13 +28,13 @@ pub struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEntry {
     /// The bytes are not those that were encoded.
-    #[error("an entry of the log has a wrong checksum")]
+    #[error("a log entry has an invalid checksum")]
     Checksum,
     /// A newer binary made it.
-    #[error("an entry of the log has version {0}, this binary knows {VERSION}")]
+    #[error("a log entry has version {0}, but this binary supports version {VERSION}")]
     Version(u32),
     /// It says something impossible.
-    #[error("an entry of the log cannot be read: {0}")]
+    #[error("cannot decode a log entry: {0}")]
     Content(String),
 }
 

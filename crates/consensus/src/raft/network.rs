@@ -139,7 +139,7 @@ impl Connection {
     }
 
     fn nonsense(&self, what: &str) -> RPCError<TypeConfig> {
-        Unreachable::from_string(format!("{} answered {what}", self.target)).into()
+        Unreachable::from_string(format!("{} responded {what}", self.target)).into()
     }
 
     async fn ask_vote(
@@ -289,7 +289,7 @@ impl Waiting {
                 Ok(Some(Ok(reply))) => {
                     let sent = self.owed.lock().pop_front();
                     return Some(sent.map(|sent| (reply, sent)).ok_or_else(|| {
-                        TransportError::Broken("a reply to what was not sent".into())
+                        TransportError::Broken("received a reply without a matching request".into())
                     }));
                 }
                 Ok(Some(Err(error))) => return Some(Err(error)),
@@ -381,11 +381,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         if self.distrusted.load(Ordering::Relaxed) {
-            let why = "this node's state is not to be relied upon";
+            let why = "this node's state may be incorrect";
             return Err(RPCError::from(Unreachable::from_string(why)).into());
         }
         let SnapshotTransfer::Built(source) = snapshot.snapshot else {
-            return Err(ReplicationClosed::new("only a snapshot of this node is sent").into());
+            return Err(
+                ReplicationClosed::new("only this node's own snapshots can be sent").into(),
+            );
         };
         let moved = Arc::new(AtomicU64::new(0));
         let all_read = Arc::new(AtomicBool::new(false));
@@ -462,7 +464,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         Ok(match reply.refused {
             None => Ok(()),
             Some(why) => {
-                tracing::info!(to = %self.target, %why, "a leadership transfer is refused");
+                tracing::info!(to = %self.target, %why, "leadership transfer refused");
                 Err(TransferLeaderError::LogNotFlushed {
                     expected: last_log,
                     actual: None,

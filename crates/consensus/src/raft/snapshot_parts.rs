@@ -56,7 +56,7 @@ pub(super) fn parts(
                 let (data, crc) = match read.await {
                     Ok((data, crc)) if !data.is_empty() => (data, crc),
                     Ok(_) => {
-                        return fail_stop(format_args!("{} of a snapshot is short", file.name));
+                        return fail_stop(format_args!("snapshot file {} is truncated", file.name));
                     }
                     Err(error) => return fail_stop(format_args!("reading a snapshot: {error}")),
                 };

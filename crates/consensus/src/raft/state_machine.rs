@@ -236,8 +236,8 @@ impl StateMachine {
     fn panicked(&self) -> io::Error {
         let behind = self.position.unwrap_or_default();
         stop(
-            "a bug",
-            io::Error::other(format!("panic behind entry {behind}")),
+            "internal error",
+            io::Error::other(format!("panic after entry {behind}")),
         )
     }
 
@@ -297,7 +297,7 @@ impl StateMachine {
         if loaded.applied != Some(expected) {
             let found = loaded.applied.unwrap_or_default();
             return Err(io::Error::other(format!(
-                "its state is at {found}, not at {expected}"
+                "the snapshot's state is at {found}, expected {expected}"
             )));
         }
         let old = {
@@ -401,9 +401,7 @@ fn entries(position: Position, payload: Payload) -> Vec<trellis_queue::Entry> {
     if !leader.is_empty() || batches.is_empty() {
         let commands = leader.iter().filter_map(|raw| {
             decode_leader(raw)
-                .inspect_err(
-                    |error| tracing::error!(%position, %error, "a leader command is refused"),
-                )
+                .inspect_err(|error| tracing::error!(%position, %error, "leader command rejected"))
                 .ok()
         });
         entries.push(trellis_queue::Entry {
@@ -414,7 +412,7 @@ fn entries(position: Position, payload: Payload) -> Vec<trellis_queue::Entry> {
     if !batches.is_empty() {
         let batches = batches.into_iter().filter_map(|frame| {
             decode_batch(frame)
-                .inspect_err(|error| tracing::error!(%position, %error, "a batch is refused"))
+                .inspect_err(|error| tracing::error!(%position, %error, "batch rejected"))
                 .ok()
         });
         entries.push(trellis_queue::Entry {
@@ -511,7 +509,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         self.build()
             .await
-            .map_err(|error| stop("making a snapshot", error))
+            .map_err(|error| stop("creating a snapshot", error))
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Delivery {
 pub(super) fn words(problem: &Problem, queue: &TubeName) -> String {
     match problem.code() {
         Code::QueueNotFound => {
-            format!("there is no queue {queue}: createqueue or a push makes it")
+            format!("queue {queue} does not exist: create it with createqueue or a push")
         }
         _ => problem.detail().to_owned(),
     }
@@ -124,7 +124,7 @@ pub(super) async fn manage(local: &LocalQueues, request: &Request) -> Outcome {
         Action::Clear => purge_queue(local, queue).await.map(Done::Counted),
         Action::CreateQueue => match create(local, queue).await {
             Ok(true) => Ok(Done::Plainly),
-            Ok(false) => return Err(format!("there is a queue {queue} already")),
+            Ok(false) => return Err(format!("queue {queue} already exists")),
             Err(problem) => Err(problem),
         },
         Action::DeleteQueue => delete_queue_and_messages(local, queue)
@@ -209,5 +209,5 @@ pub(super) async fn put_back(local: &LocalQueues, queue: &TubeName, messages: &[
 
 /// What a client hears of a message that it names and does not have.
 pub(super) fn not_pulled(id: &str) -> String {
-    format!("no message is held by a pull with the requestid {id:?}")
+    format!("no message is reserved by a pull with requestid {id:?}")
 }

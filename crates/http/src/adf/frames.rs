@@ -37,14 +37,12 @@ pub(super) fn hear(
             (Some(Ok(Message::Binary(frame))), Encoding::Binary) => Some(frame),
             (Some(Ok(Message::Ping(_) | Message::Pong(_))), _) => None,
             (Some(Ok(Message::Text(_) | Message::Binary(_))), _) => {
-                let why = "/queue/json has text frames, and /queue/bin binary ones";
+                let why = "/queue/json requires text frames, and /queue/bin requires binary frames";
                 heard.end = Some(Some(protocol_error(why)));
                 return heard;
             }
             (Some(Err(_)), _) => {
-                heard.end = Some(Some(protocol_error(
-                    "this is no frame, or one that is too long",
-                )));
+                heard.end = Some(Some(protocol_error("the frame is invalid or too long")));
                 return heard;
             }
             (Some(Ok(Message::Close(_))) | None, _) => {

@@ -40,12 +40,13 @@ pub(super) async fn ask(
         Some((Action::parse(action)?, encoding))
     });
     let Some((action, encoding)) = parts else {
-        let why =
-            format!("there is no /queue/{address}: it ends with an action and .json or .bin\n");
+        let why = format!(
+            "/queue/{address} not found; expected /queue/ACTION.json or /queue/ACTION.bin\n"
+        );
         return (StatusCode::NOT_FOUND, why).into_response();
     };
     if action.pushes() && method != Method::POST {
-        let why = "a push is a POST with the message as its body\n";
+        let why = "a push must be a POST request with the message as its body\n";
         return (
             StatusCode::METHOD_NOT_ALLOWED,
             [(header::ALLOW, "POST")],
@@ -67,7 +68,7 @@ pub(super) async fn ask(
                     let said = push(&adf.local, &request.queue, &[&request]).await;
                     said.into_iter()
                         .next()
-                        .unwrap_or_else(|| Err("nothing came of it".to_owned()))
+                        .unwrap_or_else(|| Err("the push returned no result".to_owned()))
                 }
                 _ => manage(&adf.local, &request).await,
             };

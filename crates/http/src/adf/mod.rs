@@ -67,7 +67,8 @@ fn routes(adf: Adf, admission: Admission) -> Router {
         )
         .route("/queue/{action}", get(http::ask).post(http::ask))
         .fallback(|| async {
-            let there_is = "there is /queue/json and /queue/bin for WebSockets, and /queue/ACTION.json and .bin\n";
+            let there_is = "not found; use /queue/json or /queue/bin for WebSockets, and /queue/ACTION.json or \
+                 /queue/ACTION.bin for HTTP\n";
             (StatusCode::NOT_FOUND, there_is)
         })
         .layer(middleware::from_fn_with_state(admission, admit))

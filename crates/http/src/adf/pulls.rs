@@ -87,7 +87,7 @@ async fn remember(
 }
 
 fn is_taken(id: &str) -> String {
-    format!("there is a pull with the requestid {id:?} that is not finished")
+    format!("a pull with requestid {id:?} is still in progress")
 }
 
 /// That a request id waits at this node.
@@ -184,7 +184,7 @@ impl Adf {
     pub(super) async fn unsayable(&self, request: &Request, why: Unsayable) -> String {
         match self.finish(request, Action::LeftCancel).await {
             Ok(_) => why.to_string(),
-            Err(failed) => format!("{why}; it returns later ({failed})"),
+            Err(failed) => format!("{why}; the message will return to the queue later ({failed})"),
         }
     }
 

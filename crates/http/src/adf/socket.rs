@@ -200,18 +200,20 @@ impl Connection {
         let id = &request.id;
         if self.pulls.values().any(|pull| pull.request.id == *id) {
             return Err(format!(
-                "this connection has a pull with the requestid {id:?} that is not finished"
+                "a pull with requestid {id:?} is still in progress on this connection"
             ));
         }
         let ids: usize = self.pulls.values().map(|pull| pull.request.id.len()).sum();
         if self.pulls.len() >= PULLS_MAX || ids + id.len() > IDS_BYTES_MAX {
             let most = PULLS_MAX;
             return Err(format!(
-                "this connection has as many pulls as it may have ({most}): finish some first"
+                "this connection has reached the limit of {most} pulls: finish some first"
             ));
         }
         if self.leaves {
-            return Err("this node lets its clients go: connect to another one".to_owned());
+            return Err(
+                "this node is disconnecting its clients: connect to another node".to_owned(),
+            );
         }
         check_consumer(&self.adf.local, &request.queue, Kind::Pull)
             .map_err(|why| words(&why, &request.queue))?;

@@ -31,7 +31,7 @@ pub(crate) async fn refuse_foreign_pages(request: Request, next: Next) -> Respon
 
 fn cross_site_refusal(headers: &HeaderMap) -> Option<Response> {
     let page = foreign(headers)?;
-    let why = format!("a web page from elsewhere ({page}) may change nothing here");
+    let why = format!("cross-origin requests ({page}) cannot make changes");
     Some(error_response(StatusCode::FORBIDDEN, &why, false))
 }
 

@@ -158,14 +158,14 @@ pub(crate) async fn drain(State(view): State<View>, Query(query): Query<DrainQue
         return change(&view, |members| async move {
             // The drain must continue if the client disconnects.
             tokio::spawn(async move { members.drain_waiting(limit).await });
-            Ok("the node drains; `drain` in `trellis status` says how far it is".to_owned())
+            Ok("the node is draining; `drain` in `trellis status` shows the progress".to_owned())
         })
         .await;
     }
     let drained = view.actions.drain();
     change(&view, |_| async move {
         drained.await;
-        Ok("drained: this node serves no clients any more and may be stopped".to_owned())
+        Ok("drained: this node no longer serves clients and can be stopped".to_owned())
     })
     .await
 }
@@ -200,7 +200,7 @@ where
         Ok(Err(error)) => task_failed(&error),
         Err(_) => error_response(
             StatusCode::GATEWAY_TIMEOUT,
-            "it takes longer than a minute and goes on; `trellis status` shows how far it is",
+            "the drain is still running after one minute; `trellis status` shows the progress",
             true,
         ),
     }
@@ -222,12 +222,12 @@ pub(crate) fn starting(view: &View) -> Response {
     match view.quarantine_reason() {
         Some(why) => error_response(
             StatusCode::SERVICE_UNAVAILABLE,
-            &format!("the node is quarantined: {why}; `trellis rebuild` is the way out"),
+            &format!("the node is quarantined: {why}; repair it with `trellis rebuild`"),
             false,
         ),
         None => error_response(
             StatusCode::SERVICE_UNAVAILABLE,
-            "the node is starting: its storage is being opened",
+            "the node is starting: opening storage",
             true,
         ),
     }

@@ -81,7 +81,7 @@ impl Collector for Metrics {
         encoder
             .encode_descriptor(
                 "build_info",
-                "The version of this binary",
+                "Version of this binary",
                 None,
                 MetricType::Gauge,
             )?
@@ -89,14 +89,19 @@ impl Collector for Metrics {
             .encode_gauge(&1_i64)?;
         let info = [("node", self.node.as_str()), ("name", self.name.as_str())];
         encoder
-            .encode_descriptor("node_info", "Who this node is", None, MetricType::Gauge)?
+            .encode_descriptor(
+                "node_info",
+                "Identity of this node",
+                None,
+                MetricType::Gauge,
+            )?
             .encode_family(&info)?
             .encode_gauge(&1_i64)?;
         if let Some(cluster) = &self.cluster {
             encoder
                 .encode_descriptor(
                     "cluster_info",
-                    "To which cluster this node belongs",
+                    "Cluster that this node belongs to",
                     None,
                     MetricType::Gauge,
                 )?
@@ -116,13 +121,13 @@ impl Collector for Metrics {
         for (name, help, label, counts) in [
             (
                 "commands",
-                "Well-formed commands of clients",
+                "Well-formed client commands",
                 "command",
                 &self.commands,
             ),
             (
                 "client_errors",
-                "Error replies to clients",
+                "Error replies sent to clients",
                 "reply",
                 &self.errors,
             ),
@@ -151,14 +156,14 @@ impl Metrics {
         }
         let mut lag = encoder.encode_descriptor(
             "raft_replication_lag_entries",
-            "Entries that a member lacks, as the leader knows",
+            "Log entries that a member is behind, as seen by the leader",
             None,
             MetricType::Gauge,
         )?;
         each(&mut lag, &self.peers, |peer| Some((&peer.name, peer.lag?)))?;
         let mut present = encoder.encode_descriptor(
             "peer_present",
-            "Whether a member was heard lately",
+            "Whether a member has responded recently",
             None,
             MetricType::Gauge,
         )?;
@@ -175,12 +180,12 @@ impl Metrics {
         let by_port: [(&str, &str, OfPort); 2] = [
             (
                 "tls_certificate_end_seconds",
-                "When the first certificate in use expires, in seconds since 1970",
+                "Expiry of the first certificate in use to expire, as a Unix timestamp",
                 |port| port.certificate_end,
             ),
             (
                 "tls_reload_failed",
-                "Whether the certificates on disk are no good, so that older ones are in use",
+                "Whether the certificates on disk are invalid, so that previous ones remain in use",
                 |port| port.reload_failed.into(),
             ),
         ];
@@ -192,7 +197,7 @@ impl Metrics {
                     .encode_gauge(&figure(port))?;
             }
         }
-        let help = "TLS handshakes by how they ended";
+        let help = "TLS handshakes by result";
         let mut handshakes =
             encoder.encode_descriptor("tls_handshakes", help, None, MetricType::Counter)?;
         for port in &self.tls {
@@ -211,7 +216,7 @@ impl Metrics {
         }
         let mut messages = encoder.encode_descriptor(
             "queue_messages",
-            "Messages of a managed queue by what happened to them; of the busiest queues only",
+            "Messages of a managed queue by event; reported for the busiest queues only",
             None,
             MetricType::Counter,
         )?;
@@ -231,7 +236,7 @@ impl Metrics {
         }
         let mut jobs = encoder.encode_descriptor(
             "tube_jobs",
-            "Jobs of a tube by state; of the first tubes only",
+            "Jobs of a tube by state; reported for a limited number of tubes",
             None,
             MetricType::Gauge,
         )?;
@@ -244,7 +249,7 @@ impl Metrics {
         }
         let mut others = encoder.encode_descriptor(
             "other_tubes_jobs",
-            "Jobs by state in all tubes that have no figures of their own",
+            "Jobs by state in all tubes that are not reported individually",
             None,
             MetricType::Gauge,
         )?;
@@ -257,17 +262,17 @@ impl Metrics {
         let by_tube: [(&str, &str, OfTube); 3] = [
             (
                 "tube_waiting",
-                "Parked reserves that watch a tube; of the first tubes only",
+                "Waiting reserve commands that watch a tube; reported for a limited number of tubes",
                 |tube| Some(tube.waiting),
             ),
             (
                 "tube_paused",
-                "Whether a tube is paused; of the first tubes only",
+                "Whether a tube is paused; reported for a limited number of tubes",
                 |tube| Some(tube.paused.into()),
             ),
             (
                 "tube_ready_age_seconds",
-                "Age of the ready job that a tube's next worker gets; of the first tubes only",
+                "Age of the next ready job in a tube; reported for a limited number of tubes",
                 |tube| tube.ready_age,
             ),
         ];

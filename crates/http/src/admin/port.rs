@@ -86,7 +86,7 @@ impl AdminPort {
                     axum::serve(listener, service).await
                 });
                 if let Err(error) = served {
-                    tracing::error!(%error, "the admin port is closed");
+                    tracing::error!(%error, "the admin listener has stopped");
                 }
             })?;
         Ok(())

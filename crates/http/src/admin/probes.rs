@@ -58,8 +58,8 @@ pub(crate) async fn readyz(State(view): State<View>, Query(query): Query<ProbeQu
                 name: "quarantine",
                 ok: false,
                 found: format!(
-                    "quarantined: {why}; `trellis rebuild` moves the damaged files aside and gets \
-                     everything from the others"
+                    "quarantined: {why}; `trellis rebuild` moves the damaged files aside and copies the data from \
+                     the other nodes"
                 ),
             })
             .into_iter()

@@ -54,12 +54,12 @@ pub(crate) async fn queues(
         Some("backlog") => QueueOrder::Backlog,
         Some("oldest") => QueueOrder::Oldest,
         Some(other) => {
-            let error = format!("sort is {other:?}; allowed is name, backlog or oldest");
+            let error = format!("invalid sort {other:?}; expected name, backlog or oldest");
             return (StatusCode::BAD_REQUEST, Json(json!({ "error": error }))).into_response();
         }
     };
     let Some(members) = view.members.get().cloned() else {
-        let error = "the node is starting, or quarantined";
+        let error = "the node is starting or quarantined";
         return (
             StatusCode::SERVICE_UNAVAILABLE,
             Json(json!({ "error": error })),

@@ -26,7 +26,7 @@ pub(crate) async fn metrics(State(view): State<View>) -> Response {
         .and_then(|()| encode_registry(&mut text, &gathered))
         .and_then(|()| encode_eof(&mut text));
     if let Err(error) = written {
-        tracing::error!(%error, "metrics could not be written");
+        tracing::error!(%error, "cannot encode metrics");
     }
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     ([(header::CONTENT_TYPE, kind)], text).into_response()

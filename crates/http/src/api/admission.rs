@@ -45,7 +45,7 @@ impl Admission {
     /// a web page use its visitor's network access.
     fn check_browser(&self, headers: &HeaderMap) -> Result<(), Problem> {
         if let Some(page) = browser::foreign(headers) {
-            let detail = format!("a web page from elsewhere ({page}) may do nothing here");
+            let detail = format!("cross-origin requests ({page}) are not allowed");
             return Err(Problem::new(Code::NotAllowed, detail));
         }
         let host = headers.get(header::HOST);
@@ -62,7 +62,7 @@ impl Admission {
             return Ok(());
         }
         let detail = format!(
-            "this port is not reached as {name:?}: use its address, or add the name to api_hosts"
+            "the host name {name:?} is not allowed: use the IP address, or add the name to api_hosts"
         );
         Err(Problem::new(Code::NotAllowed, detail))
     }
@@ -85,7 +85,7 @@ impl Admission {
         let (parts, body) = request.into_parts();
         let Ok(read) = timeout(BODY_TIMEOUT, to_bytes(body, max)).await else {
             let detail = format!(
-                "the request did not arrive within {} s",
+                "the request was not received within {} s",
                 BODY_TIMEOUT.as_secs()
             );
             return Err(Problem::new(Code::Malformed, detail));

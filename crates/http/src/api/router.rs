@@ -38,7 +38,7 @@ pub(super) fn router(service: QueueService, access: AccessControl, hosts: Vec<St
         router = router.route(route.path, endpoint);
     }
     let unknown = |code| {
-        move || async move { refuse(Problem::new(code, "/v1/openapi.json lists what there is")) }
+        move || async move { refuse(Problem::new(code, "/v1/openapi.json lists all endpoints")) }
     };
     router
         .route("/v1/openapi.json", get(|| async { Json(openapi()) }))

@@ -20,7 +20,7 @@ pub enum Unanswered {
     #[error("{0}")]
     Refused(#[from] Refused),
     /// There was no majority in time. Nothing was done.
-    #[error("no majority of the nodes answers")]
+    #[error("no majority of the nodes is reachable")]
     NoMajority,
     /// It may or may not have been done.
     #[error("the outcome is unknown")]

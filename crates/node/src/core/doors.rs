@@ -20,8 +20,8 @@ pub enum DoorState {
 impl fmt::Display for DoorState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Open { origin } => write!(f, "clients are served, as origin {origin}"),
-            Self::Closed { why } => write!(f, "no clients are served: {why}"),
+            Self::Open { origin } => write!(f, "serving clients as origin {origin}"),
+            Self::Closed { why } => write!(f, "not serving clients: {why}"),
         }
     }
 }

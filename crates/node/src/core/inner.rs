@@ -44,9 +44,9 @@ impl Inner {
                     },
                     Phase::Fenced => DoorState::Closed {
                         why: self.shut.borrow().unwrap_or(if self.is_stopping() {
-                            "this node is on its way out"
+                            "this node is shutting down"
                         } else {
-                            "out of touch with the cluster"
+                            "disconnected from the cluster"
                         }),
                     },
                 };

@@ -79,7 +79,7 @@ pub struct CoreParts {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeadError {
     /// This node does not lead.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader,
     /// It may or may not have been done.
     #[error("the proposal failed: {0}")]
@@ -273,7 +273,10 @@ impl Core {
                     .with_origin(|origin| origin.close_all(CloseReason::Drained));
             }
             if now >= deadline {
-                warn!(sessions, batches, routed, "not all sessions ended in time");
+                warn!(
+                    sessions,
+                    batches, routed, "timed out waiting for sessions to end"
+                );
                 break;
             }
             let change = async {

@@ -138,11 +138,11 @@ async fn round(core: &Arc<Inner>, running: &Running, mut tickets: Vec<Ticket>) {
                         }
                         return;
                     }
-                    Err(_) => "not applied in time".to_owned(),
+                    Err(_) => "timed out waiting for entries to be applied".to_owned(),
                 }
             }
             Ok(Err(error)) => error,
-            Err(_) => "no answer in time".to_owned(),
+            Err(_) => "timed out waiting for a response".to_owned(),
         };
         debug!(error, reads = tickets.len(), "no read index");
         tokio::time::sleep(back_off).await;

@@ -22,12 +22,12 @@ pub(super) async fn draw_runs(
             let run = match blocking(move || next_run()).await {
                 Ok(run) => run,
                 Err(error) => {
-                    fail_stop(format_args!("the run counter could not be raised: {error}"));
+                    fail_stop(format_args!("cannot increment the run counter: {error}"));
                     return;
                 }
             };
             let origin = OriginId { node: core.me, run };
-            info!(%origin, "wants to open its origin");
+            info!(%origin, "opening origin");
             core.with_origin(|state| {
                 if state.phase() == Phase::Fenced && core.shut.borrow().is_none() {
                     state.opening(origin);
@@ -59,7 +59,7 @@ pub(super) async fn look_after(core: Arc<Inner>) {
             let silent =
                 heard.is_none_or(|heard| now.saturating_duration_since(heard) > fence_after);
             if silent && matches!(origin.phase(), Phase::Open(_)) {
-                warn!("no leader heard for too long: sessions are given up");
+                warn!("no contact with a leader for too long; closing all sessions");
                 origin.fence(CloseReason::Fenced);
             }
             origin.overdue(now);

@@ -91,7 +91,7 @@ pub(super) async fn route_change(
         None if state.leads().is_some() => {
             let Some(order) = request.order else {
                 return Ok(changes::reply(Err(permanent(
-                    "a change this version does not know; update the node",
+                    "this version does not support the requested change; upgrade the node",
                 ))));
             };
             return Ok(changes::reply(execute_change(state, order).await));
@@ -102,7 +102,9 @@ pub(super) async fn route_change(
         },
     };
     let Some(hops) = request.hops.checked_sub(1) else {
-        return Ok(changes::reply(Err(retryable("group 0 has no leader now"))));
+        return Ok(changes::reply(Err(retryable(
+            "group 0 currently has no leader",
+        ))));
     };
     let request = pb::OrderRequest { hops, ..request };
     for address in &next {
@@ -115,7 +117,7 @@ pub(super) async fn route_change(
         }
     }
     Ok(changes::reply(Err(retryable(format!(
-        "no node of group 0 answers at {}",
+        "no node of group 0 responds at {}",
         next.join(", ")
     )))))
 }
@@ -125,8 +127,7 @@ async fn execute_change(state: &Arc<SharedState>, order: Order) -> Outcome {
     let level = with_machine(state, Machine::feature_level).unwrap_or_default();
     if level < GROUPS_LEVEL {
         return Err(permanent(
-            "not all members of this cluster know of groups: bring its upgrade to an end first \
-             (`trellis upgrade finish`)",
+            "some members of this cluster do not support groups: finish the upgrade first (`trellis upgrade finish`)",
         ));
     }
     match order {
@@ -147,7 +148,7 @@ fn group_id(number: u32) -> Result<GroupId, Refused> {
     let number = number.filter(|number| *number < limits::GROUPS_MAX);
     number.map(GroupId).ok_or_else(|| {
         permanent(format!(
-            "groups have numbers from 0 to {}",
+            "group numbers range from 0 to {}",
             limits::GROUPS_MAX - 1
         ))
     })
@@ -204,19 +205,19 @@ async fn add(state: &Arc<SharedState>, address: &str) -> Outcome {
     if let Some(known) = table.groups.iter().find(|group| group.cluster == cluster) {
         return Err(permanent(match known.number {
             GroupId(0) => {
-                format!("{address} is a node of group 0 itself; a group is a cluster of its own")
+                format!("{address} is a node of group 0; a new group must be a separate cluster")
             }
             number if known.addresses.is_empty() => format!(
-                "{address} is a node of group {number}, which was removed: a cluster can't come back, so start it with \
-                 empty data folders"
+                "{address} is a node of the removed group {number}, which cannot be added again: restart its nodes \
+                 with empty data directories"
             ),
-            number => format!("{address} is a node of group {number} already"),
+            number => format!("{address} is already a node of group {number}"),
         }));
     }
     if !found.fresh || found.version > 0 {
         return Err(permanent(format!(
-            "the cluster at {address} has or had jobs, and clients may know their numbers: a group begins \
-             with empty data folders"
+            "the cluster at {address} has or had jobs whose IDs clients may know: a new group must start with empty \
+             data directories"
         )));
     }
     let last = table.groups.iter().map(|group| group.number.0).max();
@@ -233,7 +234,7 @@ async fn add(state: &Arc<SharedState>, address: &str) -> Outcome {
     // Until they have reconnected, clients of both groups may see only one group.
     tokio::time::sleep(RECONNECT + Duration::from_millis(500)).await;
     Ok(format!(
-        "group {number} is added, with {nodes} nodes; `trellis tubes place` gives it tubes"
+        "added group {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"
     ))
 }
 
@@ -242,21 +243,25 @@ async fn replace(state: &Arc<SharedState>, number: GroupId, address: &str) -> Ou
     let own = with_machine(state, Machine::group).unwrap_or_default();
     if number == own {
         return Err(permanent(format!(
-            "this is a node of group {number} itself: ask one of another group{}",
+            "this node belongs to group {number}: send the command to a node of another group{}",
             match number {
-                GroupId(0) => ", and of each, because group 0 has told them who it is",
+                GroupId(0) =>
+                    ", and repeat it for every other group, because each has recorded the identity of group 0",
                 _ => "",
             }
         )));
     }
     let table = current_table(state)?;
     if table.group(number).is_none() {
-        return Err(permanent(format!("there is no group {number} to replace")));
+        return Err(permanent(format!(
+            "cannot replace group {number}: it does not exist"
+        )));
     }
     let found = adopt(state, address, number, None).await?;
     if found.number != u32::from(number.0) {
         return Err(permanent(format!(
-            "the cluster at {address} is group {}, not a copy of group {number}: restore a backup of that one",
+            "the cluster at {address} is group {}, not a copy of group {number}: restore a backup of the group that \
+             you are replacing",
             found.number
         )));
     }
@@ -270,7 +275,7 @@ async fn replace(state: &Arc<SharedState>, number: GroupId, address: &str) -> Ou
         adopt(state, address, number, Some(&table)).await?;
     }
     Ok(format!(
-        "the cluster at {address} is group {number} now, as group {own} sees it"
+        "group {own} now uses the cluster at {address} as group {number}"
     ))
 }
 
@@ -280,13 +285,13 @@ async fn remove(state: &Arc<SharedState>, number: GroupId) -> Outcome {
     let known = table.group(number).filter(|_| number != GroupId(0));
     let Some(entry) = known.filter(|group| !group.addresses.is_empty()) else {
         return Err(permanent(match number {
-            GroupId(0) => "group 0 keeps the table of all groups and can't be removed".to_owned(),
-            _ => format!("there is no group {number}"),
+            GroupId(0) => "group 0 stores the routing table and cannot be removed".to_owned(),
+            _ => format!("group {number} does not exist"),
         }));
     };
     if let Some(rule) = table.rules().find(|rule| rule.to.contains(&number)) {
         return Err(permanent(format!(
-            "{} belongs to group {number}: place it elsewhere first",
+            "{} belongs to group {number}: assign it to another group first",
             rule.pattern
         )));
     }
@@ -303,9 +308,7 @@ async fn remove(state: &Arc<SharedState>, number: GroupId) -> Outcome {
         group.addresses.clear();
     }
     commit_table(state, &table, groups, rules(&table)).await?;
-    Ok(format!(
-        "group {number} is removed; its nodes may be stopped"
-    ))
+    Ok(format!("removed group {number}; its nodes can be stopped"))
 }
 
 /// Assigns the tubes that match `pattern` to groups. An empty `to` removes the rule, so that the other rules
@@ -315,7 +318,7 @@ async fn place(state: &Arc<SharedState>, pattern: String, to: Vec<GroupId>) -> O
     let example = prefix.map_or_else(|| pattern.clone(), |prefix| format!("{prefix}x"));
     if TubeName::parse(example.as_bytes()).is_err() {
         return Err(permanent(format!(
-            "{pattern:?} is neither the name of a tube nor the beginning of names and *"
+            "invalid pattern {pattern:?}; expected a tube name, or a prefix followed by *"
         )));
     }
     let _guard = state.changing.lock().await;
@@ -325,7 +328,7 @@ async fn place(state: &Arc<SharedState>, pattern: String, to: Vec<GroupId>) -> O
     if table.rules().any(|rule| rule.from.is_some()) {
         return Err(begun
             .err()
-            .unwrap_or_else(|| retryable("another placing is under way")));
+            .unwrap_or_else(|| retryable("another placement is in progress")));
     }
     let to: Vec<_> = to
         .into_iter()
@@ -338,7 +341,7 @@ async fn place(state: &Arc<SharedState>, pattern: String, to: Vec<GroupId>) -> O
     };
     if !to.iter().all(exists) {
         return Err(permanent(
-            "there is no such group; `trellis group list` shows those there are",
+            "the group does not exist; see `trellis group list`",
         ));
     }
     let mut rules = rules(&table);
@@ -346,19 +349,18 @@ async fn place(state: &Arc<SharedState>, pattern: String, to: Vec<GroupId>) -> O
     let before = before.map(|place| rules.remove(place));
     if before.as_ref().is_some_and(|rule| rule.to == to) {
         return Ok(format!(
-            "{pattern} belongs to {} already",
+            "{pattern} already belongs to {}",
             format_groups(&to)
         ));
     }
     if to.is_empty() && before.is_none() {
         return Err(permanent(format!(
-            "{pattern} is not placed; `trellis group list` shows the patterns there are"
+            "{pattern} has no placement rule; see `trellis group list`"
         )));
     }
     if rules.len() >= limits::ROUTING_RULES_MAX {
         return Err(permanent(format!(
-            "there are {} rules, as many as there may be; one for a common beginning of names takes the \
-             place of several",
+            "the limit of {} placement rules has been reached; replace several with one prefix rule",
             limits::ROUTING_RULES_MAX
         )));
     }
@@ -370,8 +372,10 @@ async fn place(state: &Arc<SharedState>, pattern: String, to: Vec<GroupId>) -> O
     commit_table(state, &table, table.groups.clone(), rules).await?;
     rollout::settle(state).await?;
     Ok(match to.is_empty() {
-        true => format!("{pattern} is not placed any more: other patterns say whose its tubes are"),
-        false => format!("{pattern} belongs to {} now", format_groups(&to)),
+        true => {
+            format!("removed the rule for {pattern}; the remaining rules now apply to its tubes")
+        }
+        false => format!("{pattern} now belongs to {}", format_groups(&to)),
     })
 }
 

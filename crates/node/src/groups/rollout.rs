@@ -47,12 +47,11 @@ pub(super) async fn adopt(
         Ok(Ok(reply)) => reply.into_inner(),
         Ok(Err(status)) => {
             return Err(retryable(format!(
-                "no node of a group answers at {address}: {}; wanted is its peer address, port 11301 unless \
-                 told otherwise",
+                "no node of a group responds at {address}: {}; expected a peer address (port 11301 by default)",
                 status.message()
             )));
         }
-        Err(_) => return Err(retryable(format!("{address} does not answer"))),
+        Err(_) => return Err(retryable(format!("{address} does not respond"))),
     };
     match reply.refused {
         Some(why) => Err(Refused {
@@ -73,7 +72,7 @@ pub(super) async fn ask(
     let mut asked: FuturesUnordered<_> = addresses
         .map(|address| adopt(state, address, group.number, table))
         .collect();
-    let mut last = retryable("it has no address");
+    let mut last = retryable("no address found");
     while let Some(reply) = asked.next().await {
         match reply {
             Err(refused) if refused.again => last = refused,
@@ -85,7 +84,7 @@ pub(super) async fn ask(
         }
     }
     Err(retryable(format!(
-        "group {} does not answer: {last}",
+        "group {} does not respond: {last}",
         group.number
     )))
 }
@@ -97,7 +96,7 @@ pub(super) async fn adopted(
 ) -> Result<pb::AdoptReply, Status> {
     if state.leads().is_none() {
         let Some((_, address)) = changes::leader_address(state, request.hops) else {
-            return Err(Status::unavailable("this group has no leader now"));
+            return Err(Status::unavailable("this group currently has no leader"));
         };
         let hops = request.hops.saturating_sub(1);
         let request = pb::AdoptRequest { hops, ..request };
@@ -107,7 +106,7 @@ pub(super) async fn adopted(
     if let Some(table) = request.table {
         let number = u16::try_from(request.number)
             .map(GroupId)
-            .map_err(|_| Status::invalid_argument("no number of a group"))?;
+            .map_err(|_| Status::invalid_argument("invalid group number"))?;
         if let Err(refused) = take(state, number, decode_table(table)?).await {
             return Ok(pb::AdoptReply {
                 refused: Some(refused.why),
@@ -117,7 +116,8 @@ pub(super) async fn adopted(
         }
     }
     let cluster = state.cluster();
-    let cluster = cluster.ok_or_else(|| Status::unavailable("this node forms its cluster"))?;
+    let cluster =
+        cluster.ok_or_else(|| Status::unavailable("this node is still forming its cluster"))?;
     let [cluster_high, cluster_low] = cluster_words(cluster);
     let reply = with_machine(state, |machine| pb::AdoptReply {
         refused: None,
@@ -169,12 +169,12 @@ async fn take(state: &SharedState, number: GroupId, table: RoutingTable) -> Resu
     };
     if level < 2 {
         return Err(permanent(
-            "not all members of that cluster know of groups: bring its upgrade to an end first",
+            "some members of that cluster do not support groups: finish its upgrade first",
         ));
     }
     if is_new && !is_fresh {
         return Err(permanent(
-            "that cluster has or had jobs: a group begins with empty data folders",
+            "that cluster has or had jobs: a new group must start with empty data directories",
         ));
     }
     if version >= table.version {
@@ -205,7 +205,7 @@ pub(super) async fn settle(state: &SharedState) -> Result<(), Refused> {
     for (group, reply) in others.iter().zip(replies) {
         let here = match reply {
             Ok(reply) if reply.version < table.version => Some(retryable(format!(
-                "group {} has not taken the table yet",
+                "group {} has not accepted the routing table yet",
                 group.number
             ))),
             Ok(reply) => reply.misplaced.map(|left| {
@@ -261,12 +261,12 @@ fn stays(tube: &MisplacedTube, group: GroupId) -> Refused {
     } = tube;
     permanent(match is_queue {
         true => format!(
-            "{name} is a queue in group {group}, and queues are not moved: when it is empty, delete it there \
-             (`trellis queues delete {name}`), place it, and make it again"
+            "{name} is a queue in group {group}, and queues cannot be moved: when it is empty, delete it (`trellis \
+             queues delete {name}`), place it, and create it again"
         ),
         false => format!(
-            "{name} has {jobs} job{} in group {group}, and jobs are not moved: let workers finish them, or \
-             delete them (`trellis tubes clear {name}`), then place it again",
+            "{name} has {jobs} job{} in group {group}, and jobs cannot be moved: let workers finish them or delete \
+             them (`trellis tubes clear {name}`), then place the tube again",
             if *jobs == 1 { "" } else { "s" }
         ),
     })
@@ -295,13 +295,13 @@ pub(crate) async fn keep_routing(state: Arc<SharedState>) {
             continue;
         };
         if let Err(refused) = settle(&state).await {
-            info!(%refused, "a rule for tubes was taken back");
+            info!(%refused, "placement rule rolled back");
         }
         let Some(table) = own_table(&state) else {
             continue;
         };
         if let Err(refused) = look_after(&state, &table, &mut known).await {
-            warn!(%refused, "the routing table could not be brought up to date");
+            warn!(%refused, "cannot update the routing table");
         }
     }
 }

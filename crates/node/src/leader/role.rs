@@ -73,13 +73,13 @@ async fn lead(core: &Arc<Inner>, consensus: &Consensus, term: u64) {
         Start::Warm => info!(term, at = clock.now(now).0, "leading"),
         // The log says no time yet: nothing is set that stood differently.
         Start::Cold { .. } if last == Timestamp::default() => {
-            info!(term, "leading a cluster without a past");
+            info!(term, "became leader of a new cluster");
         }
         Start::Cold { step_ms } => warn!(
             term,
             at = clock.now(now).0,
             step_ms,
-            "leading after a cold start: time was set from wall clocks"
+            "became leader after a cold start; cluster time was set from wall clocks"
         ),
     }
     let (sender, events) = mpsc::channel(EVENTS_MAX);
@@ -98,5 +98,5 @@ async fn lead(core: &Arc<Inner>, consensus: &Consensus, term: u64) {
         .serve(events, role)
         .await;
     *core.leading.lock() = None;
-    info!(term, "leads no more");
+    info!(term, "no longer the leader");
 }

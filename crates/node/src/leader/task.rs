@@ -361,7 +361,7 @@ impl LeaderTask {
             // The disks would be full before the next look at them: said in the log before this entry.
             let bytes: usize = merged.batches.iter().map(Bytes::len).sum();
             if self.core.room.is_used_up_by(bytes as u64) {
-                warn!("the disks of a majority fill up: puts are refused");
+                warn!("a majority of nodes is low on disk space; refusing puts");
                 let refuse = vec![LeaderCommand::Set(Setting::PutsRefused(true))];
                 self.propose(Vec::new(), refuse, What::Commands(None)).await;
             }
@@ -386,7 +386,7 @@ impl LeaderTask {
         let proposing = self.consensus.propose(self.term, payload);
         let proposed = tokio::time::timeout(PROPOSE_MAX, proposing)
             .await
-            .map_err(|_| "consensus takes nothing".to_owned())
+            .map_err(|_| "timed out submitting the proposal to consensus".to_owned())
             .and_then(|proposed| proposed.map_err(|error| error.to_string()));
         match proposed {
             Ok(receipt) => self.receipts.push(Box::pin(async move {
@@ -408,7 +408,7 @@ impl LeaderTask {
             What::Batches(origins) => {
                 self.merger.settled();
                 if let Err(error) = result {
-                    debug!(error, "a proposal failed; its origins send again");
+                    debug!(error, "proposal failed; its origins will resend");
                     let doubtful: Vec<u64> = self
                         .streams
                         .iter()
@@ -436,11 +436,11 @@ impl LeaderTask {
                     }
                 }
                 // The next look finds what is left to do.
-                Err(error) => debug!(error, "a word about origins failed"),
+                Err(error) => debug!(error, "cannot update the state of origins"),
             },
             What::Commands(done) => {
                 if let Err(error) = &result {
-                    debug!(error, "a leader's command failed");
+                    debug!(error, "leader command failed");
                 }
                 if let Some(done) = done {
                     // Nobody may wait for it any more.
@@ -619,7 +619,7 @@ impl LeaderTask {
 
     fn end_stream(&mut self, id: u64, reason: Reason) {
         if let Some(stream) = self.streams.remove(&id) {
-            debug!(origin = %stream.origin, stream = id, ?reason, "stream ends");
+            debug!(origin = %stream.origin, stream = id, ?reason, "stream ended");
             self.merger.close(stream.origin);
             end(&stream.down, reason);
         }

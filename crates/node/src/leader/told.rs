@@ -15,11 +15,13 @@ pub(super) fn tell(commands: &[LeaderCommand], membership: &Membership) {
         let name = member.map_or_else(|| origin.node.to_string(), |member| member.name.clone());
         match command {
             LeaderCommand::SuspendOrigin(_) => {
-                warn!("{name} is silent: its waiting workers get no jobs until it is heard again")
+                warn!(
+                    "{name} is unreachable: its waiting workers receive no jobs until it responds again"
+                )
             }
-            LeaderCommand::ResumeOrigin(_) => info!("{name} is heard again"),
+            LeaderCommand::ResumeOrigin(_) => info!("{name} is reachable again"),
             _ => warn!(
-                "{name} was silent for longer than node_lease_ms: its clients' reservations return to their tubes"
+                "{name} was unreachable for longer than node_lease_ms: releasing its clients' reservations"
             ),
         }
     }

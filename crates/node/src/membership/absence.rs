@@ -20,7 +20,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// A member whose report is not older counts as present where only the table is known.
 pub(crate) const REPORT_COUNTS_FOR: Duration = Duration::from_secs(2);
 
-const SILENT: &str = "silent: its machine is down, its process stands still, or packets are lost";
+const SILENT: &str =
+    "no response: the machine is down, the process is frozen, or packets are being dropped";
 
 /// What came of trying a member that is not present.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +69,7 @@ async fn look_for(state: &SharedState, member: &Member) -> Absence {
     };
     match timeout(ANSWER_WITHIN, asked).await {
         Ok(Ok(_)) => Absence {
-            why: "it answers, but does not take part (yet): `trellis status` on it says why"
+            why: "it responds but is not participating in the cluster; run `trellis status` on it for the reason"
                 .to_owned(),
             answers: true,
         },
@@ -76,7 +77,7 @@ async fn look_for(state: &SharedState, member: &Member) -> Absence {
             let told = state.table.get(member.id).map(|(seen, _)| seen.version);
             let (why, own) = (reason(&status), &state.version);
             silent(match told.filter(|its| !its.is_empty() && its != own) {
-                Some(its) => format!("{why}; its version was {its}, this is {own}"),
+                Some(its) => format!("{why}; it last ran version {its}, and this node runs {own}"),
                 None => why,
             })
         }
@@ -92,10 +93,10 @@ pub(crate) fn why_nobody_leads(state: &SharedState) -> String {
     let here = here.filter(|id| absent.get(id).is_none_or(|absence| absence.answers));
     if !state.formed() {
         format!(
-            "{name} is not part of a cluster yet; `trellis status` on it says what it waits for"
+            "{name} is not part of a cluster yet; `trellis status` on that node shows what it is waiting for"
         )
     } else if membership.is_majority(&here.collect()) {
-        format!("{name} hears no leader at the moment; try again in some seconds")
+        format!("{name} currently has no leader; try again in a few seconds")
     } else {
         let missing = absent.iter().filter(|(_, absence)| !absence.answers);
         let missing = missing.filter_map(|(id, absence)| {
@@ -103,8 +104,8 @@ pub(crate) fn why_nobody_leads(state: &SharedState) -> String {
             Some(format!("{name} at {address} ({})", absence.why))
         });
         format!(
-            "no majority of the voters is there, so nobody leads and no member can be changed: start {}; if their \
-             disks are lost for good, see \"Something is wrong\" in docs/operations.md",
+            "no majority of voters is reachable, so there is no leader and membership cannot change: start {}; if \
+             their disks are permanently lost, see docs/troubleshooting.md",
             missing.collect::<Vec<_>>().join(" and ")
         )
     }
@@ -114,7 +115,7 @@ pub(crate) fn why_nobody_leads(state: &SharedState) -> String {
 pub(crate) fn reason(status: &Status) -> String {
     if let Some(cluster) = other_cluster(status) {
         return match cluster {
-            ClusterId::NONE => "it belongs to no cluster yet".to_owned(),
+            ClusterId::NONE => "it does not belong to a cluster yet".to_owned(),
             other => format!("it belongs to another cluster, {other}"),
         };
     }
@@ -127,11 +128,11 @@ pub(crate) fn reason(status: &Status) -> String {
         if let Some(error) = error.downcast_ref::<io::Error>() {
             match error.kind() {
                 io::ErrorKind::ConnectionRefused => {
-                    return "connection refused: no process listens there".to_owned();
+                    return "connection refused: no process is listening".to_owned();
                 }
                 io::ErrorKind::HostUnreachable
                 | io::ErrorKind::NetworkUnreachable
-                | io::ErrorKind::NetworkDown => return "no route to its machine".to_owned(),
+                | io::ErrorKind::NetworkDown => return "no route to host".to_owned(),
                 io::ErrorKind::TimedOut => {
                     return SILENT.to_owned();
                 }
@@ -147,15 +148,15 @@ pub(crate) fn reason(status: &Status) -> String {
     }
     match innermost.as_deref() {
         _ if status.code() == Code::Unimplemented => {
-            "another version of Trellis answers, or no Trellis at all".to_owned()
+            "the peer is an incompatible version of Trellis, or another program".to_owned()
         }
         // Of a connection that was there before.
         Some("operation timed out") => SILENT.to_owned(),
         // Text where HTTP/2 has the length of a frame.
         Some(cause) if cause.contains("invalid size") => {
-            "what answers there is no peer port of Trellis".to_owned()
+            "the address is not a Trellis peer port".to_owned()
         }
-        Some(cause) => format!("the connection broke ({})", cause.to_lowercase()),
+        Some(cause) => format!("connection lost ({})", cause.to_lowercase()),
         None => status.message().to_owned(),
     }
 }
@@ -178,6 +179,9 @@ mod tests {
             refused(other),
             format!("it belongs to another cluster, {other}")
         );
-        assert_eq!(refused(ClusterId::NONE), "it belongs to no cluster yet");
+        assert_eq!(
+            refused(ClusterId::NONE),
+            "it does not belong to a cluster yet"
+        );
     }
 }

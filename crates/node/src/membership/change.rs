@@ -120,15 +120,15 @@ pub(crate) fn next_step(cluster_view: &ClusterView) -> ChangeStep {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefusal {
     /// No such member.
-    #[error("no member is called {0:?} or has this id; `trellis member list` shows them")]
+    #[error("no member has the name or ID {0:?}; see `trellis member list`")]
     Unknown(String),
     /// One newcomer at a time.
-    #[error("{0} is on its way into the cluster: wait for it, or remove it first")]
+    #[error("{0} is still joining the cluster: wait for it, or remove it first")]
     Underway(String),
     /// The name is taken by a living node.
     #[error(
-        "the name {name:?} belongs to node {owner}, which is alive, or was until less than the node \
-         lease ago; wait, or give the new node a name of its own"
+        "the name {name:?} belongs to node {owner}, which is running or whose lease has not expired yet; wait, or \
+         give the new node a different name"
     )]
     NameTaken {
         /// The name.
@@ -138,14 +138,12 @@ pub enum ChangeRefusal {
     },
     /// The id was removed.
     #[error(
-        "node {0} was removed from the cluster and its id is never used again; start it with an \
-         empty data folder"
+        "node {0} was removed from the cluster and its ID cannot be reused; start it with an empty data directory"
     )]
     Retired(NodeId),
     /// Its binary is too old.
     #[error(
-        "the cluster uses feature level {cluster}, node {node} understands {own} at most; install \
-         a newer version on it"
+        "the cluster uses feature level {cluster}, but node {node} supports only level {own}; upgrade that node"
     )]
     TooOld {
         /// Which.
@@ -156,12 +154,12 @@ pub enum ChangeRefusal {
         cluster: u32,
     },
     /// Nobody would be left.
-    #[error("{0} is the only voter; a cluster without voters can't be")]
+    #[error("{0} is the only voter and cannot be removed")]
     LastVoter(String),
     /// Those who stay could not go on.
     #[error(
-        "without {name} the cluster would need {needed} of its {left} voters, and only {present} \
-         are present; bring the others back first"
+        "without {name}, the cluster would need {needed} of its {left} voters, but only {present} are reachable; \
+         restart the others first"
     )]
     NoMajority {
         /// Who was to go.
@@ -175,8 +173,8 @@ pub enum ChangeRefusal {
     },
     /// It works, but the next fault would stop it.
     #[error(
-        "without {0} two voters are left, and then both must always be there; add `--force` if that is \
-         wanted on the way to one"
+        "removing {0} would leave two voters, which tolerate no failure; pass `--force` if you are scaling down to \
+         one node"
     )]
     NoTolerance(String),
 }
@@ -341,7 +339,7 @@ impl ClusterView {
         let member_view = self.member_view(*id);
         if !member_view.present {
             return Err(format!(
-                "{name} ({id}) is to become a voter, but is not present"
+                "{name} ({id}) is waiting to become a voter, but is unreachable"
             ));
         }
         if member_view.quarantined {
@@ -362,7 +360,7 @@ impl ClusterView {
             && self.lives(dead)
         {
             return Err(format!(
-                "{name} ({id}) waits for the origin of node {dead} to expire"
+                "{name} ({id}) is waiting for the sessions of node {dead} to expire"
             ));
         }
         // Of several who replace dead voters none waits for the dead of another: it would never come.
@@ -378,8 +376,8 @@ impl ClusterView {
             .collect();
         if !away.is_empty() {
             return Err(format!(
-                "{name} ({id}) becomes a voter only while every other voter is present: waiting \
-                 for {}; one that does not come back is to be removed: `trellis member remove {}`",
+                "{name} ({id}) can become a voter only while all other voters are reachable: waiting for {}; if a \
+                 voter is permanently lost, run `trellis member remove {}`",
                 away.join(", "),
                 away[0]
             ));

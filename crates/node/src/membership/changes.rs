@@ -114,7 +114,7 @@ pub(crate) async fn change(
             }
             Some(Change::TransferLeader(to)) => transfer(state, &to).await,
             None => Err(Refused::never(
-                "a change this version does not know; update the node",
+                "this version does not support the requested change; upgrade the node",
             )),
         }));
     }
@@ -132,7 +132,7 @@ pub(crate) async fn change(
     match timeout(CHANGE_TIMEOUT, asked).await {
         Ok(answer) => answer.map(tonic::Response::into_inner),
         Err(_) => Ok(reply(Err(Refused::later(format!(
-            "the leader at {address} does not answer"
+            "the leader at {address} does not respond"
         ))))),
     }
 }
@@ -150,21 +150,21 @@ pub(crate) async fn take_in(state: &Arc<SharedState>, newcomer: Member, level: u
     let retired = state.observed.is_retired(newcomer.id);
     let Member { id, name, .. } = newcomer.clone();
     if cluster_view.may_join(&newcomer, level, retired)? {
-        return Ok(format!("{name} ({id}) is a member already"));
+        return Ok(format!("{name} ({id}) is already a member"));
     }
     if cluster_view.membership.voters.len() > 1 {
-        return Err(Refused::later("another change is not complete"));
+        return Err(Refused::later("another membership change is in progress"));
     }
     committed(consensus.add_learner(newcomer)).await?;
-    info!(%id, name, "taken in as a learner");
-    Ok(format!("{name} ({id}) is taken in as a learner"))
+    info!(%id, name, "added a learner");
+    Ok(format!("added {name} ({id}) as a learner"))
 }
 
 /// Invites the node at `address`; it joins by itself then.
 async fn add(state: &Arc<SharedState>, address: &str) -> Outcome {
     let cluster = state
         .cluster()
-        .ok_or_else(|| Refused::later("this node is not bound"))?;
+        .ok_or_else(|| Refused::later("this node is not bound to a cluster"))?;
     // The newcomer asks any of them; who answers passes it on to the leader.
     let via: Vec<String> = state
         .membership()
@@ -190,19 +190,16 @@ async fn add(state: &Arc<SharedState>, address: &str) -> Outcome {
         Ok(Ok(reply)) => reply.into_inner(),
         Ok(Err(status)) => {
             return Err(Refused::later(format!(
-                "no waiting node answers at {address}: {}; wanted is its peer address (peer_address or peer_listen, \
-                 port 11301 unless told otherwise)",
+                "no waiting node responds at {address}: {}; expected its peer address (peer_address or peer_listen, \
+                 port 11301 by default)",
                 reason(&status)
             )));
         }
-        Err(_) => return Err(Refused::later(format!("{address} does not answer"))),
+        Err(_) => return Err(Refused::later(format!("{address} does not respond"))),
     };
     match refused {
         Some(why) => Err(Refused::never(why)),
-        None => Ok(format!(
-            "{name} ({}) is invited and will join",
-            NodeId(node)
-        )),
+        None => Ok(format!("invited {name} ({}) to join", NodeId(node))),
     }
 }
 
@@ -214,24 +211,24 @@ async fn remove(state: &Arc<SharedState>, name_or_id: &str, force: bool) -> Outc
         let member = cluster_view.find(name_or_id)?;
         cluster_view.may_remove(&member, force)?;
         if cluster_view.membership.voters.len() > 1 {
-            return Err(Refused::later("another change is not complete"));
+            return Err(Refused::later("another membership change is in progress"));
         }
         if member.id != state.id() {
             committed(consensus.remove(member.id)).await?;
-            info!(id = %member.id, name = member.name, "removed from the membership");
+            info!(id = %member.id, name = member.name, "member removed");
             let retired = vec![LeaderCommand::RetireNode(member.id)];
             // The leader does it again if this is lost.
             if let Err(error) = propose(state, retired).await {
-                warn!(id = %member.id, error, "its id is not recorded as retired yet");
+                warn!(id = %member.id, error, "the removed member's ID is not recorded as retired yet");
             }
-            return Ok(format!("{} ({}) is removed", member.name, member.id));
+            return Ok(format!("removed {} ({})", member.name, member.id));
         }
         member
     };
     // A leader does not remove itself: its successor does.
     transfer(state, "").await?;
     Err(Refused::later(format!(
-        "{} led the cluster and has handed that over; ask again to remove it",
+        "{} was the leader and has transferred leadership; repeat the request to remove it",
         member.name
     )))
 }
@@ -248,14 +245,14 @@ pub(crate) async fn transfer(state: &Arc<SharedState>, name_or_id: &str) -> Outc
         .as_ref()
         .is_some_and(|member| member.id == state.id())
     {
-        return Ok(format!("{} leads already", state.name()));
+        return Ok(format!("{} is already the leader", state.name()));
     }
     let to = cluster_view
         .successor(wanted.as_ref().map(|member| member.id))
         .ok_or_else(|| {
             Refused::later(match &wanted {
-                Some(member) => format!("{} is no present voter", member.name),
-                None => "no other voter is present".to_owned(),
+                Some(member) => format!("{} is not a reachable voter", member.name),
+                None => "no other voter is reachable".to_owned(),
             })
         })?;
     hand_over(state, consensus, to).await
@@ -279,14 +276,14 @@ pub(crate) async fn hand_over(state: &SharedState, consensus: &Consensus, to: No
             .await
             .map_err(|_| "consensus has stopped".to_owned())?;
         match succeeded.follows() {
-            Some(leader) if leader != to => Err(format!("node {leader} leads instead")),
+            Some(leader) if leader != to => Err(format!("node {leader} became the leader instead")),
             _ => Ok(()),
         }
     };
     match timeout(TRANSFER_TIMEOUT, moved).await {
         Ok(Ok(())) => {
-            info!(to = name, "leadership handed over");
-            Ok(format!("{name} leads now"))
+            info!(to = name, "leadership transferred");
+            Ok(format!("{name} is now the leader"))
         }
         Ok(Err(why)) => Err(Refused::later(format!("{name} could not take over: {why}"))),
         Err(_) => Err(Refused::later(format!("{name} did not take over in time"))),
@@ -300,7 +297,7 @@ pub(super) async fn committed<E: std::fmt::Display>(
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(Refused::later(error.to_string())),
         Err(_) => Err(Refused::later(
-            "no majority has agreed in time; it may still happen",
+            "timed out waiting for a majority; the change may still take effect",
         )),
     }
 }
@@ -313,6 +310,6 @@ pub(crate) async fn propose(
     match timeout(CHANGE_TIMEOUT, core.propose(commands)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error),
-        Err(_) => Err("no majority has agreed in time".to_owned()),
+        Err(_) => Err("timed out waiting for a majority".to_owned()),
     }
 }

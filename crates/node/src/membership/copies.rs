@@ -113,8 +113,8 @@ pub(crate) fn claim(
             }
             Found::Mute => {
                 return Claim::Unclear(format!(
-                    "this node is said to be at {address}, where something takes connections and \
-                     does not answer: if that is another process of this node, stop it"
+                    "this node is registered at {address}, which accepts connections but does not respond: if that \
+                     is another process of this node, stop it"
                 ));
             }
             // Not every network leads a node's own address back to it.
@@ -125,7 +125,7 @@ pub(crate) fn claim(
     }
     match empty {
         Some(address) if looked < COMES_BACK_WITHIN => Claim::Unclear(format!(
-            "this node was at {address}: looking for {} s whether it comes back there",
+            "this node was previously at {address}: waiting {} s in case it restarts there",
             COMES_BACK_WITHIN.as_secs()
         )),
         _ => Claim::Free,
@@ -290,13 +290,13 @@ pub(crate) async fn meet(state: &Arc<SharedState>, request: &pb::HelloRequest) {
     warn!(
         node = %state.id(),
         address = request.address,
-        "a copy of this node's data folder was started: it is told to stop, and nobody listens to it"
+        "a process was started from a copy of this node's data directory; it is ignored and has been told to stop"
     );
     // The others hear of this run, and the copy does not have it: it can't come back while this
     // node is away.
     let identity = state.identity.clone();
     if let Err(error) = blocking(move || identity.next_run()).await {
-        warn!(%error, "the run can't be raised");
+        warn!(%error, "cannot increment the run counter");
     }
 }
 
@@ -314,7 +314,11 @@ pub(crate) async fn remember_move(state: &SharedState) {
         return;
     };
     if former != state.address {
-        info!(from = former, to = state.address, "this node has moved");
+        info!(
+            from = former,
+            to = state.address,
+            "this node's address has changed"
+        );
         note_former(state, Some(former)).await;
     }
 }
@@ -322,7 +326,7 @@ pub(crate) async fn remember_move(state: &SharedState) {
 async fn note_former(state: &SharedState, address: Option<String>) {
     let identity = state.identity.clone();
     if let Err(error) = blocking(move || identity.set_former_address(address)).await {
-        warn!(%error, "the former address can't be noted");
+        warn!(%error, "cannot record the previous address");
     }
 }
 
@@ -339,7 +343,7 @@ async fn look_at_doubtful(state: &SharedState) {
             let before = starts.of(node);
             let found = settle(state, node).await;
             if other_speaks && starts.of(node) == before {
-                info!(%node, ?found, "requests of another process under this id are refused");
+                info!(%node, ?found, "refusing requests from another process with this node ID");
             }
         }
         tokio::time::sleep(DOUBT_PAUSE).await;

@@ -53,7 +53,7 @@ pub trait CoreView: Send + Sync + 'static {
         up: Streaming<pb::LinkUps>,
     ) -> Result<BoxStream<'static, Result<pb::LinkDowns, Status>>, Status> {
         drop(up);
-        Err(Status::unimplemented("no clients are served here"))
+        Err(Status::unimplemented("this node does not serve clients"))
     }
 
     /// Cluster time as this node estimates it: the state's own stands still while nothing happens.

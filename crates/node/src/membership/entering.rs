@@ -58,7 +58,7 @@ impl Pause {
 /// Why it never will.
 pub(crate) async fn enter(state: Arc<SharedState>, consensus: Consensus) -> Result<(), NodeStop> {
     if state.formed() && !state.forming.join.is_empty() {
-        info!(cluster = %state.shown_cluster(), "a member already: `join` is not looked at");
+        info!(cluster = %state.shown_cluster(), "already a member; ignoring `join`");
     }
     // Where else to ask, beside the members: who formed or invited this node.
     let mut known: Vec<String> = Vec::new();
@@ -85,7 +85,7 @@ pub(crate) async fn enter(state: Arc<SharedState>, consensus: Consensus) -> Resu
         consensus
             .initialize(members)
             .await
-            .map_err(|error| NodeStop::Failed(format!("the cluster can't be formed: {error}")))?;
+            .map_err(|error| NodeStop::Failed(format!("cannot form the cluster: {error}")))?;
         let cluster = state.shown_cluster();
         if names.len() > 1 {
             info!(%cluster, members = names.join(", "), "formed a new cluster");
@@ -93,8 +93,8 @@ pub(crate) async fn enter(state: Arc<SharedState>, consensus: Consensus) -> Resu
             // Right for a first node, and a trap for one that was to come to others.
             warn!(
                 %cluster,
-                "formed a NEW cluster of one, because initial_members and join name no other node; \
-                 a node that belongs to a cluster needs the others' addresses in one of them"
+                "formed a NEW single-node cluster, because initial_members and join list no other node; to join an \
+                 existing cluster, list its nodes in one of these settings"
             );
         }
     }
@@ -145,7 +145,7 @@ async fn hello(
             (HelloVerdict::Go(_), _) if outside => return Ok(false),
             (HelloVerdict::Go(_), Claim::Unclear(why)) => state.wait_in(Stage::Hello(why)),
             (HelloVerdict::Go(why), _) => {
-                info!(%why, "hello answered");
+                info!(%why, "startup handshake completed");
                 copies::remember_move(state).await;
                 return Ok(true);
             }
@@ -245,11 +245,11 @@ pub(super) async fn ask_hello(
             if let (Some(ours), Some(theirs)) = (cluster, answer.cluster)
                 && ours != theirs
             {
-                warn!(%ours, %theirs, node = answer.name, address, "a node of another cluster");
+                warn!(%ours, %theirs, node = answer.name, address, "the peer belongs to another cluster");
                 return Err(format!("belongs to cluster {theirs}, this node to {ours}"));
             }
             if answer.from == state.id() {
-                return Err("is this node itself, or a copy of its data folder".to_owned());
+                return Err("is this node, or a copy of its data directory".to_owned());
             }
             Ok(answer)
         }
@@ -265,7 +265,7 @@ pub(super) async fn ask_hello(
             Err(status.message().to_owned())
         }
         Ok(Err(status)) => Err(reason(&status)),
-        Err(_) => Err("does not answer".to_owned()),
+        Err(_) => Err("does not respond".to_owned()),
     }
 }
 

@@ -89,11 +89,11 @@ async fn bind(state: &Arc<SharedState>, cluster: ClusterId) -> Result<(), String
     let _one = state.binding.lock().await;
     match state.cluster() {
         // The round that led here is out of date.
-        Some(other) if other != cluster => Err(format!("bound to cluster {other} meanwhile")),
+        Some(other) if other != cluster => Err(format!("bound to cluster {other} in the meantime")),
         _ => state
             .bind(cluster)
             .await
-            .map_err(|error| format!("can't bind: {error}")),
+            .map_err(|error| format!("cannot bind to the cluster: {error}")),
     }
 }
 
@@ -117,7 +117,10 @@ async fn gather(state: &Arc<SharedState>, bound: Option<ClusterId>) -> Result<Fo
     }
     let ids: BTreeSet<NodeId> = members.iter().map(|member| member.id).collect();
     if ids.len() < members.len() {
-        return Err("two initial members have one node id: was a data folder copied?".to_owned());
+        return Err(
+            "two initial members have the same node ID; check whether a data directory was copied"
+                .to_owned(),
+        );
     }
     Ok(Founding { members, level })
 }
@@ -149,14 +152,14 @@ async fn ask_bind(
     let reply = match timeout(ASK_TIMEOUT, asked).await {
         Ok(Ok(reply)) => reply.into_inner(),
         Ok(Err(status)) => return Err(format!("{name} at {address}: {}", reason(&status))),
-        Err(_) => return Err(format!("{name} at {address} does not answer")),
+        Err(_) => return Err(format!("{name} at {address} does not respond")),
     };
     if let Some(refused) = reply.refused {
         return Err(refused);
     }
     if reply.name != *name {
         return Err(format!(
-            "{address} calls itself {:?}, not {name:?}",
+            "the node at {address} is named {:?}, not {name:?}",
             reply.name
         ));
     }
@@ -171,7 +174,7 @@ async fn ask_bind(
 /// Binds, then asks the cluster to take this node in. `Ok` once it is a learner.
 async fn join(state: &Arc<SharedState>, cluster: ClusterId, via: &[String]) -> Result<(), String> {
     bind(state, cluster).await?;
-    let mut why = "nobody answers".to_owned();
+    let mut why = "no node responds".to_owned();
     for address in via {
         let request = pb::JoinRequest {
             cluster: convert::cluster_bytes(cluster),
@@ -208,7 +211,7 @@ async fn join(state: &Arc<SharedState>, cluster: ClusterId, via: &[String]) -> R
                 stop.to_string()
             }
             Ok(Err(status)) => format!("{address}: {}", reason(&status)),
-            Err(_) => format!("{address} does not answer"),
+            Err(_) => format!("{address} does not respond"),
         };
     }
     Err(why)

@@ -105,7 +105,7 @@ impl Forming {
         }
         if !self.join.is_empty() {
             return FormingStep::Wait(format!(
-                "no node of an existing cluster answers at {}{}",
+                "no node of an existing cluster responds at {}{}",
                 self.join.join(", "),
                 reasons(round)
             ));
@@ -151,8 +151,8 @@ impl Forming {
             && bound != cluster
         {
             return FormingStep::Wait(format!(
-                "this node is bound to cluster {bound}, but {} serves cluster {cluster}; if {bound} \
-                 never came to be, run `trellis member unbind` on this node",
+                "this node is bound to cluster {bound}, but {} serves cluster {cluster}; if {bound} was never \
+                 formed, run `trellis member unbind` on this node",
                 existing[0].1.name,
             ));
         }
@@ -176,8 +176,8 @@ impl Forming {
             return FormingStep::Join { cluster, via };
         }
         FormingStep::Wait(format!(
-            "cluster {cluster} exists and does not know the name {:?}; to take this node in, run \
-             `trellis member add` there, or start this node with `join`",
+            "cluster {cluster} exists and has no member named {:?}; to add this node, run `trellis member add` on \
+             that cluster, or start this node with `join`",
             self.name,
         ))
     }
@@ -190,7 +190,7 @@ impl Forming {
                 Some(Ok(answer)) => {
                     if answer.name != seed.name {
                         return FormingStep::Wait(format!(
-                            "{} calls itself {:?}, but initial_members calls it {:?}",
+                            "the node at {} is named {:?}, but initial_members lists it as {:?}",
                             seed.address, answer.name, seed.name,
                         ));
                     }
@@ -198,15 +198,15 @@ impl Forming {
                         && round.bound != Some(other)
                     {
                         return FormingStep::Wait(format!(
-                            "{} is bound to cluster {other}, which nobody serves; if it never came \
-                             to be, run `trellis member unbind` on {}",
+                            "{} is bound to cluster {other}, which is not running; if that cluster was never \
+                             formed, run `trellis member unbind` on {}",
                             seed.name, seed.name,
                         ));
                     }
                 }
                 _ => {
                     return FormingStep::Wait(format!(
-                        "every initial member must answer before the cluster is formed{}",
+                        "all initial members must respond before the cluster can be formed{}",
                         reasons(round)
                     ));
                 }
@@ -224,8 +224,7 @@ impl Forming {
         let first = self.first().unwrap_or_default();
         match stranded {
             Some((name, cluster)) if name != first => format!(
-                "waiting for {first} to form the cluster; {name} is bound to cluster {cluster}, \
-                 which nobody serves{}",
+                "waiting for {first} to form the cluster; {name} is bound to cluster {cluster}, which is not running{}",
                 reasons(round)
             ),
             _ => format!("waiting for {first} to form the cluster{}", reasons(round)),
@@ -262,7 +261,7 @@ pub(crate) struct BindRequest {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BindRefusal {
     /// It is part of a cluster already.
-    #[error("{name} is a member of cluster {own} already; cluster {asked} can't have it")]
+    #[error("{name} is already a member of cluster {own} and cannot join cluster {asked}")]
     Formed {
         /// Who refuses.
         name: String,
@@ -273,8 +272,8 @@ pub(crate) enum BindRefusal {
     },
     /// It is bound to another cluster id.
     #[error(
-        "{name} is bound to cluster {own}, not to {asked}; if {own} never came to be, run \
-         `trellis member unbind` on {name}"
+        "{name} is bound to cluster {own}, not to {asked}; if {own} was never formed, run `trellis member unbind` \
+         on {name}"
     )]
     Bound {
         /// Who refuses.
@@ -285,7 +284,9 @@ pub(crate) enum BindRefusal {
         asked: ClusterId,
     },
     /// Two configurations differ.
-    #[error("initial_members differ: {from} has {theirs}, {name} has {ours}; make them the same")]
+    #[error(
+        "initial_members differ: {from} has {theirs}, {name} has {ours}; use the same list on all nodes"
+    )]
     Differs {
         /// Who refuses.
         name: String,

@@ -101,8 +101,10 @@ pub(crate) enum Go {
 impl fmt::Display for Go {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::LeaderAnswered(leader) => write!(f, "the leader, {leader}, answered"),
-            Self::NobodyLeads => f.write_str("a majority answered, and none of it hears a leader"),
+            Self::LeaderAnswered(leader) => write!(f, "the leader, {leader}, responded"),
+            Self::NobodyLeads => {
+                f.write_str("a majority responded, and none of those nodes has a leader")
+            }
         }
     }
 }
@@ -112,8 +114,8 @@ impl fmt::Display for Go {
 pub enum HelloStop {
     /// The id is out of the cluster.
     #[error(
-        "node {id} was removed from the cluster (so says {by}) and its id is never used again; \
-         to join as a new node, start with an empty data folder (docs/errors/removed-node.md)"
+        "node {id} was removed from the cluster (reported by {by}) and its ID cannot be reused; to join as a new \
+         node, start with an empty data directory (docs/errors/removed-node.md)"
     )]
     Removed {
         /// This node.
@@ -123,9 +125,9 @@ pub enum HelloStop {
     },
     /// The folder is older than what others have seen of this node.
     #[error(
-        "this data folder is an older copy: it holds {what} {own}, but {by} has seen {known} of \
-         node {id}; taking part with it could lose acknowledged jobs; start with an empty data \
-         folder to join as a new node (docs/errors/stale-folder.md)"
+        "this data directory is an outdated copy: it has {what} {own}, but {by} has seen {known} from node {id}; \
+         using it could lose acknowledged jobs; start with an empty data directory to join as a new node \
+         (docs/errors/stale-folder.md)"
     )]
     Stale {
         /// This node.
@@ -141,9 +143,9 @@ pub enum HelloStop {
     },
     /// The cluster is over.
     #[error(
-        "cluster {old} is over: {by} has gone on as cluster {new}, from a backup or with what one node had \
-         left; to join that one, start this node with an empty data folder; to have the jobs in this \
-         folder see docs/errors/succeeded.md"
+        "cluster {old} has been replaced: {by} now serves cluster {new}, which was restored from a backup or \
+         recovered from one node; to join it, start this node with an empty data directory; to recover the jobs in \
+         this directory, see docs/errors/succeeded.md"
     )]
     Succeeded {
         /// Which.
@@ -155,10 +157,9 @@ pub enum HelloStop {
     },
     /// Another process is this node.
     #[error(
-        "node {id} runs at {address}, and this data folder is a copy of its own: two processes can't \
-         be one node; stop this one and give it an empty data folder, or make a cluster of its own \
-         out of the copied folders with `trellis member unbind --new-cluster` \
-         (docs/errors/copied-folder.md)"
+        "node {id} is already running at {address}, and this data directory is a copy of its directory; stop this \
+         process and give it an empty data directory, or create a separate cluster from the copies with `trellis \
+         member unbind --new-cluster` (docs/errors/copied-folder.md)"
     )]
     Copied {
         /// Which.
@@ -187,7 +188,7 @@ pub(crate) fn hello_verdict(own: &Own, answers: &BTreeMap<NodeId, HelloAnswer>) 
     let mut twins = ours().filter_map(|answer| Some((answer, answer.twin.as_ref()?)));
     if let Some((answer, twin)) = twins.next() {
         return HelloVerdict::Wait(format!(
-            "{} still counts another process as this node, and {} does not say whether it is there",
+            "{} still identifies another process as this node, and it is unknown whether that process is running at {}",
             answer.name, twin.address
         ));
     }
@@ -195,7 +196,7 @@ pub(crate) fn hello_verdict(own: &Own, answers: &BTreeMap<NodeId, HelloAnswer>) 
         return match leader.membership.members.contains_key(&own.id) {
             true => HelloVerdict::Go(Go::LeaderAnswered(leader.from)),
             false => HelloVerdict::Wait(format!(
-                "the leader {} does not count this node among its members",
+                "the leader {} does not list this node as a member",
                 leader.name
             )),
         };
@@ -224,12 +225,12 @@ pub(crate) fn hello_verdict(own: &Own, answers: &BTreeMap<NodeId, HelloAnswer>) 
         .collect();
     HelloVerdict::Wait(if hearers.is_empty() {
         format!(
-            "no majority has answered: waiting for {}",
+            "no majority has responded: waiting for {}",
             missing.join(", ")
         )
     } else {
         format!(
-            "a leader that has not answered yet is heard by {}",
+            "waiting for a response from the leader, which is in contact with {}",
             hearers.join(", ")
         )
     })

@@ -66,19 +66,18 @@ pub(crate) fn asked_for(state: &SharedState, cluster: ClusterId, member: &Member
     }
     let what = match formed {
         true => {
-            "this node has formed a cluster of its own: stop it, move its data folder aside (what \
-             clients put meanwhile is only there), and start it"
+            "this node has formed a separate cluster: stop it, move its data directory aside (it has the only copy \
+             of any jobs put since then), and start it"
         }
-        false => "this node knows nobody of it: start it",
+        false => "this node is not configured with any of its members: start it",
     };
     let why = format!(
-        "cluster {cluster} has a member {:?} at this address, and {what} with `join = [{by:?}]`; if \
-         that member is to be gone, run `trellis member remove {}` there and start this node again \
-         (docs/errors/forming.md)",
+        "cluster {cluster} has a member {:?} at this address, but {what} with `join = [{by:?}]`; if that member is \
+         obsolete, run `trellis member remove {}` on that cluster and restart this node (docs/errors/forming.md)",
         member.name, member.id,
     );
     if state.missed.set(why.clone()).is_ok() && formed {
-        error!(why, "no client is let in");
+        error!(why, "refusing all clients");
     }
     state.close_if_missed();
 }

@@ -112,7 +112,7 @@ pub(crate) async fn keep_membership(state: Arc<SharedState>, consensus: Consensu
         if let ChangeStep::Rest(waiting) = step {
             let mut known = state.waiting_learners.lock();
             for why in waiting.iter().filter(|why| !known.contains(why)) {
-                info!(why, "a learner waits");
+                info!(why, "a learner is waiting for promotion");
             }
             *known = waiting;
             continue;
@@ -141,7 +141,7 @@ pub(crate) async fn keep_membership(state: Arc<SharedState>, consensus: Consensu
             ChangeStep::Rest(_) => Ok(()),
         };
         if let Err(refused) = done {
-            warn!(%refused, "membership: not done yet, will be tried again: {step}");
+            warn!(%refused, "membership change failed, will retry: {step}");
             drop(one);
             sleep(TRY_AGAIN).await;
         }
@@ -151,19 +151,19 @@ pub(crate) async fn keep_membership(state: Arc<SharedState>, consensus: Consensu
 impl fmt::Display for ChangeStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::FinishJoint => f.write_str("a change that stopped half-way is completed"),
-            Self::Retire(id) => write!(f, "the id {id} is recorded as never to be used again"),
+            Self::FinishJoint => f.write_str("completing an interrupted change"),
+            Self::Retire(id) => write!(f, "retiring node ID {id}"),
             Self::Readdress(member) => {
                 write!(
                     f,
-                    "{} ({}) is at {} now",
+                    "changing the address of {} ({}) to {}",
                     member.name, member.id, member.address
                 )
             }
-            Self::Replace { dead, new } => write!(f, "{new} takes the place of the dead {dead}"),
-            Self::Promote(id) => write!(f, "{id} becomes a voter"),
-            Self::Drop(id) => write!(f, "{id} goes: a newer node has its name"),
-            Self::RaiseLevel(level) => write!(f, "the feature level becomes {level}"),
+            Self::Replace { dead, new } => write!(f, "replacing the failed node {dead} with {new}"),
+            Self::Promote(id) => write!(f, "promoting {id} to voter"),
+            Self::Drop(id) => write!(f, "removing {id}, because a newer node has its name"),
+            Self::RaiseLevel(level) => write!(f, "raising the feature level to {level}"),
             Self::Rest(_) => f.write_str("nothing to do"),
         }
     }

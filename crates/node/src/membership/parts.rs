@@ -139,10 +139,10 @@ pub struct MemberSettings {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadMembers {
     /// The name is no name.
-    #[error("name is {0:?}; allowed are 1 to 63 letters, digits, '-', '_' and '.'")]
+    #[error("invalid name {0:?}; expected 1 to 63 letters, digits, '-', '_' or '.'")]
     Name(String),
     /// An address is no address.
-    #[error("{key} is {found:?}; allowed is host:port with a port from 1 to 65535")]
+    #[error("invalid {key} {found:?}; expected host:port with a port from 1 to 65535")]
     Address {
         /// Where.
         key: &'static str,
@@ -150,7 +150,7 @@ pub enum BadMembers {
         found: String,
     },
     /// The list lacks this node.
-    #[error("initial_members names {found}, but not this node; allowed is a list with {name:?}")]
+    #[error("initial_members lists {found}, but must also list this node, {name:?}")]
     NotListed {
         /// This node.
         name: String,
@@ -158,7 +158,7 @@ pub enum BadMembers {
         found: String,
     },
     /// A name or address stands twice in the list.
-    #[error("initial_members has {0:?} twice; allowed is each name and each address once")]
+    #[error("initial_members lists {0:?} twice; names and addresses must be unique")]
     Twice(String),
 }
 
@@ -266,17 +266,17 @@ mod tests {
             name: "other".into(),
             ..settings()
         });
-        assert!(stranger.is_some_and(|text| text.contains("not this node")));
+        assert!(stranger.is_some_and(|text| text.contains("must also list this node")));
         let spaced = text(MemberSettings {
             name: "a b".into(),
             ..settings()
         });
-        assert!(spaced.is_some_and(|text| text.starts_with("name is \"a b\"; allowed")));
+        assert!(spaced.is_some_and(|text| text.starts_with("invalid name \"a b\"; expected")));
         let joining = text(MemberSettings {
             join: vec!["nowhere".into()],
             ..settings()
         });
-        assert!(joining.is_some_and(|text| text.starts_with("join is \"nowhere\"; allowed")));
+        assert!(joining.is_some_and(|text| text.starts_with("invalid join \"nowhere\"; expected")));
         let mut twice = settings();
         twice.initial_members.push(twice.initial_members[0].clone());
         assert_eq!(twice.check(), Err(BadMembers::Twice("trellis-0".into())));

@@ -39,10 +39,10 @@ const QUARANTINED: &str = "quarantined";
 const IN_DOUBT: &str = "the state differs from the leader's";
 
 /// Why the doors of a node are closed that takes no entries in for want of room.
-const SHORT_OF_DISK: &str = "short of disk";
+const SHORT_OF_DISK: &str = "low on disk space";
 
 /// Why the doors of a node are closed that should be a member elsewhere.
-const MISSED: &str = "another cluster has a member of this name and address";
+const MISSED: &str = "another cluster has a member with this name and address";
 
 /// What is waited for is logged again after this time.
 const SAY_AGAIN_AFTER: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ pub enum NodeStop {
     #[error(transparent)]
     Level(#[from] TooNew),
     /// A person unbound it while it took part in forming.
-    #[error("this node was unbound from its cluster; start it again to form or join another")]
+    #[error("this node was unbound from its cluster; restart it to form or join another")]
     Unbound,
     /// Its consensus can't go on.
     #[error("{0}")]
@@ -301,14 +301,14 @@ impl SharedState {
         }
         error!(
             why,
-            "this node is quarantined: it serves no clients and does not lead; its data folder is \
-             kept as it is. `trellis rebuild` on it gets the state anew from the others \
+            "this node is quarantined: it cannot serve clients or become leader, and its data directory is \
+             preserved. Run `trellis rebuild` on it to copy the state from the other nodes \
              (docs/errors/quarantined.md)"
         );
         self.keep_out();
         let disk = self.disk.clone();
         if let Err(error) = blocking(move || disk.quarantine(&why)).await {
-            error!(%error, "the quarantine can't be noted: a restart would forget it");
+            error!(%error, "cannot record the quarantine; it will not survive a restart");
         }
     }
 
@@ -338,15 +338,15 @@ impl SharedState {
             (Some(why), None) => {
                 error!(
                     why,
-                    "two replicas differ and no majority tells which is right: bring the other \
-                     members back (docs/errors/quarantined.md)"
+                    "two replicas differ and no majority can decide which is correct: restart the other members \
+                     (docs/errors/quarantined.md)"
                 );
                 *doubt = Some((crate::now(), why));
                 false
             }
         };
         if news {
-            info!("the state equals the others' again, or a majority says that it is right");
+            info!("the state matches the other replicas again, or a majority has confirmed it");
         }
         let lasting = doubt.as_ref().is_some_and(|(since, _)| {
             crate::now().saturating_duration_since(*since) >= DOUBT_BEARABLE
@@ -369,11 +369,13 @@ impl SharedState {
         }
         if out {
             warn!(
-                "this node is short of disk while the others have room: the cluster goes on without \
-                 it until there is room again"
+                "this node is low on disk space and the others are not; the cluster continues without it until \
+                 space is freed"
             );
         } else {
-            info!("this node takes part again: there is room on its disk, or it is needed");
+            info!(
+                "this node is participating again, because it has disk space or the cluster needs it"
+            );
         }
         // Closes or opens the doors, unless there is a graver reason.
         let why = self.doubt.lock().as_ref().map(|(_, why)| why.clone());
@@ -414,9 +416,9 @@ impl SharedState {
             *said = crate::now();
             match &stage {
                 Stage::Forming(why) => info!(why, "not part of a cluster yet"),
-                Stage::Hello(why) => info!(why, "not taking part yet"),
-                Stage::Running => info!("taking part"),
-                Stage::Stopped(why) => error!(%why, "this node stops"),
+                Stage::Hello(why) => info!(why, "not participating in the cluster yet"),
+                Stage::Running => info!("participating in the cluster"),
+                Stage::Stopped(why) => error!(%why, "this node is stopping"),
             }
             *now = stage;
             true
@@ -436,7 +438,7 @@ impl SharedState {
         match stopped.as_deref() {
             Ok(Stage::Stopped(why)) => why.clone(),
             // The sender lives as long as `self`.
-            _ => NodeStop::Failed("the node is gone".into()),
+            _ => NodeStop::Failed("the node has stopped".into()),
         }
     }
 

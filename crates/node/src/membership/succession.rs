@@ -130,7 +130,7 @@ async fn succeed(
     term: u64,
     stood_in: &mut u64,
 ) -> bool {
-    info!(leader = gone.name, term, "the leader's process is gone");
+    info!(leader = gone.name, term, "the leader's process has exited");
     for _ in 0..ROUNDS {
         if !matches!(*consensus.role().borrow(), Role::Follower { term: now, .. } if now == term) {
             return true;
@@ -175,9 +175,9 @@ async fn succeed(
             Succession::Stand => {
                 // Once per term, whatever becomes of it.
                 *stood_in = term;
-                info!(term, "state for election in its place");
+                info!(term, "starting an election to replace the leader");
                 if let Err(error) = consensus.stand_with_transfer_flag().await {
-                    warn!(%error, "can't stand");
+                    warn!(%error, "cannot start an election");
                 }
                 return true;
             }

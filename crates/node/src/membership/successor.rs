@@ -42,8 +42,8 @@ pub(crate) async fn take_in_initial(state: Arc<SharedState>) {
         if state.forming.initial.iter().all(votes) {
             let identity = state.identity.clone();
             match blocking(move || identity.set_complete()).await {
-                Ok(()) => info!("all initial members are in the new cluster"),
-                Err(error) => warn!(%error, "it can't be noted that the cluster is complete"),
+                Ok(()) => info!("all initial members have joined the new cluster"),
+                Err(error) => warn!(%error, "cannot record that all initial members have joined"),
             }
             return;
         }
@@ -66,7 +66,7 @@ pub(crate) fn hear(state: &SharedState, reply: &pb::HelloReply, address: &str) {
         if reply.leader.is_some() {
             fork(
                 state,
-                &format!("{by} serves cluster {new}, which took its place"),
+                &format!("{by} serves cluster {new}, which replaced this cluster"),
             );
         }
         return;
@@ -83,7 +83,7 @@ pub(crate) fn asked(state: &SharedState, request: &pb::HelloRequest) {
         let (name, address) = (&request.name, &request.address);
         fork(
             state,
-            &format!("{name} at {address} serves cluster {old}, whose place this one took"),
+            &format!("{name} at {address} serves cluster {old}, which this cluster replaced"),
         );
     }
 }
@@ -95,8 +95,8 @@ fn fork(state: &SharedState, what: &str) {
     let is_news = |since: Instant| now.saturating_duration_since(since) >= SAY_AGAIN;
     if forked.as_ref().is_none_or(|(said, _)| is_news(*said)) {
         let why = format!(
-            "two clusters have the same jobs: {what}; stop one of them, and see docs/errors/succeeded.md \
-             for how to move what only it has"
+            "two clusters have the same jobs: {what}; stop one of them, and see docs/errors/succeeded.md to move \
+             the jobs that only it has"
         );
         error!(why);
         *forked = Some((now, why));

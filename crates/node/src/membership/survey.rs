@@ -56,7 +56,7 @@ pub async fn survey(
                 })
             }
             Ok(Err(status)) => Err(reason(&status)),
-            Err(_) => Err("does not answer".to_owned()),
+            Err(_) => Err("does not respond".to_owned()),
         };
         (member, heard)
     });

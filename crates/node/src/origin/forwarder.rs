@@ -164,7 +164,7 @@ impl ForwardStream<'_> {
                             return came_to_something;
                         }
                         Err(_) => {
-                            debug!(leader = %self.leader, "the leader says nothing");
+                            debug!(leader = %self.leader, "the leader does not respond");
                             return came_to_something;
                         }
                     };
@@ -219,7 +219,7 @@ impl ForwardStream<'_> {
         }
         tokio::time::timeout(OPEN_MAX, peers.forward(self.leader, messages))
             .await
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded("no stream in time")))
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out opening the stream")))
     }
 
     fn hear(&self, ping: &pb::Ping) {

@@ -61,10 +61,10 @@ pub(crate) enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// This node's bound of connections is reached.
-    #[error("this node has as many connections as it may have")]
+    #[error("this node has reached its connection limit")]
     TooMany,
     /// This node does not serve clients now.
-    #[error("this node does not serve clients now")]
+    #[error("this node is not serving clients")]
     Closed,
 }
 

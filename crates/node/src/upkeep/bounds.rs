@@ -70,12 +70,12 @@ impl Bounds {
         let longest = u64::from(limits::BODY_BYTES_DEFAULT);
         if jobs >= self.jobs {
             return Some(format!(
-                "memory: {jobs} jobs are as many as the smallest member can hold"
+                "memory: {jobs} jobs have reached the capacity of the smallest member"
             ));
         }
         (server.job_bytes + longest > self.job_bytes).then(|| {
             format!(
-                "disk: {} bytes of bodies are as many as the members can hold",
+                "disk: {} bytes of bodies have reached the capacity of the members",
                 server.job_bytes
             )
         })

@@ -75,18 +75,18 @@ pub(crate) fn health(state: &SharedState) -> Health {
     let mut checks = vec![Check {
         name: "runtime",
         ok: heartbeat < HEARTBEAT_COUNTS_FOR,
-        found: format!("turned {} ms ago", heartbeat.as_millis()),
+        found: format!("last active {} ms ago", heartbeat.as_millis()),
     }];
     let (running, found) = match &stage {
         Stage::Forming(why) => (false, format!("not part of a cluster: {why}")),
-        Stage::Hello(why) => (false, format!("not taking part: {why}")),
+        Stage::Hello(why) => (false, format!("not participating: {why}")),
         Stage::Running if !state.formed() => (
             false,
-            "takes part, and waits for the cluster's first entry".to_owned(),
+            "participating; waiting for the cluster's first log entry".to_owned(),
         ),
         Stage::Running => match state.missed.get() {
             Some(why) => (false, why.clone()),
-            None => (true, "takes part".to_owned()),
+            None => (true, "participating".to_owned()),
         },
         Stage::Stopped(why) => (false, why.to_string()),
     };
@@ -97,11 +97,7 @@ pub(crate) fn health(state: &SharedState) -> Health {
     });
 
     let voter = state.membership().is_voter(state.id());
-    let found = if voter {
-        "a voter"
-    } else {
-        "not a voter (yet)"
-    };
+    let found = if voter { "voter" } else { "not a voter yet" };
     checks.push(Check {
         name: "member",
         ok: voter,
@@ -134,7 +130,7 @@ pub(crate) fn health(state: &SharedState) -> Health {
         name: "quarantine",
         ok: quarantined.is_none(),
         found: match quarantined {
-            Some(why) => format!("quarantined: {why}; `trellis rebuild` gets the state anew"),
+            Some(why) => format!("quarantined: {why}; repair it with `trellis rebuild`"),
             None => "not quarantined".to_owned(),
         },
     });
@@ -145,7 +141,7 @@ pub(crate) fn health(state: &SharedState) -> Health {
         ok: doubt.is_none() || state.role().leads().is_some(),
         found: match doubt {
             Some((_, why)) => why,
-            None => "equal to every replica compared".to_owned(),
+            None => "matches all compared replicas".to_owned(),
         },
     });
     checks.push(Check {
@@ -180,7 +176,7 @@ fn disk(state: &SharedState) -> Check {
     }
     let found = match free {
         Some(free) if left_out => format!(
-            "short of disk ({free} MiB free), so the cluster goes on without this node until there is room"
+            "low on disk space ({free} MiB free); the cluster continues without this node until space is freed"
         ),
         Some(free) => format!("{free} MiB free"),
         None => "not known yet".to_owned(),
@@ -204,7 +200,7 @@ fn puts(state: &SharedState) -> Check {
         ok: true,
         found: match refused {
             Some(why) => format!("refused: {why}"),
-            None => "taken".to_owned(),
+            None => "accepted".to_owned(),
         },
     }
 }
@@ -225,10 +221,10 @@ fn leader(state: &SharedState) -> Check {
         ok: heard.is_some_and(|age| age <= within),
         found: match heard {
             Some(age) => format!(
-                "a leader that a majority follows was heard {} ms ago",
+                "last contact with a majority-backed leader {} ms ago",
                 age.as_millis()
             ),
-            None => "no leader was heard since the start".to_owned(),
+            None => "no contact with a leader since startup".to_owned(),
         },
     }
 }

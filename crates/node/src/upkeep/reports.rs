@@ -36,7 +36,7 @@ pub(crate) async fn report(state: Arc<SharedState>, consensus: Consensus) {
         let disk = state.disk.clone();
         match blocking(move || disk.space()).await {
             Ok(now) => space = now,
-            Err(error) => warn!(%error, "room on disk is not known"),
+            Err(error) => warn!(%error, "cannot determine free disk space"),
         }
         let own = own(&state, &consensus, space);
         // The own row is what status and upkeep read, too.
@@ -179,12 +179,12 @@ async fn accept(state: &Arc<SharedState>, judgement: Judgement) {
     match judgement {
         Judgement::Sound => state.doubt(None),
         Judgement::Undecided { index, from } => state.doubt(Some(format!(
-            "the state differs from that of {} at index {index}, and no majority tells which is right",
+            "the state differs from that of {} at index {index}, and no majority can decide which is correct",
             name(from)
         ))),
         Judgement::Wrong { index, from } => {
             let why = format!(
-                "the state differs at index {index} from that of {}, which a majority has",
+                "the state at index {index} differs from that of {}, which a majority confirms",
                 name(from)
             );
             state.quarantine(why).await;
@@ -196,11 +196,11 @@ async fn accept(state: &Arc<SharedState>, judgement: Judgement) {
 pub(crate) fn answer(state: &SharedState, report: pb::Report) -> Result<pb::ReportReply, Status> {
     let term = state
         .leads()
-        .ok_or_else(|| Status::unavailable("this node does not lead"))?;
+        .ok_or_else(|| Status::unavailable("this node is not the leader"))?;
     let (node, seen, age) = row(&report);
     let membership = state.membership();
     if !membership.members.contains_key(&node) {
-        return Err(Status::not_found(format!("node {node} is no member")));
+        return Err(Status::not_found(format!("node {node} is not a member")));
     }
     state.table.learn(node, seen, age);
     let digests = report.digests.into_iter().take(SAMPLES_MAX);
@@ -247,6 +247,6 @@ fn compare(state: &SharedState, node: NodeId, samples: Vec<DigestSample>) {
     let found = divergence.hear(node, samples, state.id(), |index| digests.at(index));
     for Difference { index, one, other } in found {
         state.digest_mismatches.fetch_add(1, Ordering::Relaxed);
-        error!(index, %one, %other, "two replicas are not equal");
+        error!(index, %one, %other, "two replicas differ");
     }
 }

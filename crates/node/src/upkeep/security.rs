@@ -10,7 +10,7 @@ pub(super) fn trouble(state: &SharedState) -> Option<String> {
     // One who has left, or moved, troubles nobody.
     state.membership().members.values().find_map(|member| {
         let why = troubles.get(&member.address)?;
-        Some(format!("none with {}: {why}", member.name))
+        Some(format!("no TLS connection to {}: {why}", member.name))
     })
 }
 
@@ -51,7 +51,7 @@ fn next_of(mode: Mode, members: &[(&str, String, String)]) -> Option<String> {
     match mode {
         _ if both.is_empty() => None,
         _ => Some(format!(
-            "all speak TLS; to have nothing else, restart with peer_tls = \"required\": {both}"
+            "all nodes use TLS; to enforce it, restart with peer_tls = \"required\": {both}"
         )),
     }
 }
@@ -74,8 +74,14 @@ mod tests {
             old.as_deref(),
             Some("restart with peer_tls = \"both\": b, c")
         );
-        let wrong = next(&[("a", "both", "none with b: expired"), ("b", "both", "")]);
-        assert_eq!(wrong.as_deref(), Some("a has none with b: expired"));
+        let wrong = next(&[
+            ("a", "both", "no TLS connection to b: expired"),
+            ("b", "both", ""),
+        ]);
+        assert_eq!(
+            wrong.as_deref(),
+            Some("a has no TLS connection to b: expired")
+        );
         let can = next(&[("a", "both", ""), ("b", "required", ""), ("c", "both", "")]);
         assert!(can.is_some_and(|next| next.ends_with("\"required\": a, c")));
         assert_eq!(next(&[("a", "required", ""), ("b", "required", "")]), None);

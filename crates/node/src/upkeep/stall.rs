@@ -72,7 +72,7 @@ impl StallWatch {
             .oldest_write
             .is_some_and(|age| age >= STALL_HAND_OVER);
         if writes_late || now.saturating_sub(self.log_moved) >= STALL_HAND_OVER {
-            StallVerdict::HandOver("the log's writes")
+            StallVerdict::HandOver("writing the log")
         } else if now.saturating_sub(self.apply_moved) >= STALL_HAND_OVER {
             StallVerdict::HandOver("applying entries")
         } else {
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(watch.look(secs(100.9), work), StallVerdict::Moving);
         assert_eq!(
             watch.look(secs(101.0), work),
-            StallVerdict::HandOver("the log's writes")
+            StallVerdict::HandOver("writing the log")
         );
     }
 
@@ -151,7 +151,7 @@ mod tests {
             watch.look(secs(1.0 + age), late(age))
         });
         let verdicts: Vec<_> = verdicts.collect();
-        let hand_over = StallVerdict::HandOver("the log's writes");
+        let hand_over = StallVerdict::HandOver("writing the log");
         assert_eq!(verdicts[..4], [StallVerdict::Moving; 4]);
         assert_eq!(verdicts[4..20], [hand_over; 16]);
         assert_eq!(verdicts[20], StallVerdict::Fatal);
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(watch.look(secs(14.0), busy(13.1)), StallVerdict::Moving);
         assert_eq!(watch.look(secs(15.0), busy(14.1)), StallVerdict::Moving);
         // What hangs from then on is found out as ever.
-        let hand_over = StallVerdict::HandOver("the log's writes");
+        let hand_over = StallVerdict::HandOver("writing the log");
         for second in 16..24 {
             let now = f64::from(second);
             assert_eq!(watch.look(secs(now), busy(now - 0.9)), hand_over);

@@ -165,8 +165,8 @@ pub(super) fn why_refused(
     let short = state.short_of_disk.lock();
     let names: Vec<&str> = short.values().map(String::as_str).collect();
     Some(match names.is_empty() {
-        true => "disk: a majority's is about to be short".to_owned(),
-        false => format!("disk: {} short of it", names.join(", ")),
+        true => "disk: a majority of nodes is about to run low on space".to_owned(),
+        false => format!("disk: low on space: {}", names.join(", ")),
     })
 }
 

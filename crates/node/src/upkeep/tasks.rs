@@ -118,7 +118,7 @@ fn look(
     };
     let what = match watch.look(crate::since(state.started), progress) {
         StallVerdict::Fatal => {
-            fail_stop("a log write has been outstanding for 10 s and counts as failed");
+            fail_stop("a log write has not completed within 10 s and is treated as failed");
             return None;
         }
         StallVerdict::HandOver(what) => Some(what),
@@ -137,12 +137,15 @@ async fn give_up(what: &'static str, state: &SharedState, consensus: &Consensus)
     let cluster_view = cluster_view(state, consensus);
     match cluster_view.successor(None) {
         Some(to) => {
-            error!(what, %to, "does not move: handing leadership over");
+            error!(what, %to, "the leader has stalled; transferring leadership");
             if let Err(refused) = changes::hand_over(state, consensus, to).await {
-                warn!(%refused, "still leading");
+                warn!(%refused, "cannot transfer leadership");
             }
         }
-        None => warn!(what, "does not move, and no other voter is present"),
+        None => warn!(
+            what,
+            "the leader has stalled, and no other voter is reachable"
+        ),
     }
 }
 
@@ -183,7 +186,7 @@ impl Keeper {
         let noted = blocking(move || disk.note_members(&membership, own)).await;
         if let Err(error) = noted {
             // The next change is noted again; what matters stands in the log.
-            warn!(%error, "the list of members can't be written");
+            warn!(%error, "cannot write the member list");
         }
     }
 
@@ -202,7 +205,7 @@ impl Keeper {
         if let Some(to) = cluster_view.successor(None)
             && let Err(refused) = changes::hand_over(state, consensus, to).await
         {
-            warn!(%refused, "quarantined or short of disk, and still leading");
+            warn!(%refused, "this node is quarantined or low on disk space, but cannot transfer leadership");
         }
     }
 
@@ -233,10 +236,10 @@ impl Keeper {
             let name = |id: &NodeId| Some((*id, membership.members.get(id)?.name.clone()));
             let short: BTreeMap<_, _> = disks.short().iter().filter_map(name).collect();
             if short.is_empty() {
-                info!("room on disk again on every node");
+                info!("all nodes have enough disk space again");
             } else {
                 let nodes = short.values().cloned().collect::<Vec<_>>().join(", ");
-                warn!(nodes, puts_refused = disks.refuse(), "short of disk");
+                warn!(nodes, puts_refused = disks.refuse(), "low on disk space");
             }
             *state.short_of_disk.lock() = short;
         }
@@ -308,10 +311,16 @@ impl Keeper {
         let wanted = disks.refuse() || room == 0;
         let set = consensus.with_machine(|machine| machine.server().puts_refused);
         if wanted != set {
-            info!(wanted, "whether puts are refused for want of disk");
+            info!(
+                wanted,
+                "changing whether puts are refused for lack of disk space"
+            );
             let command = vec![LeaderCommand::Set(Setting::PutsRefused(wanted))];
             if let Err(error) = changes::propose(state, command).await {
-                warn!(error, wanted, "puts refused: not set yet");
+                warn!(
+                    error,
+                    wanted, "cannot change whether puts are refused; will retry"
+                );
             }
         }
     }
@@ -348,9 +357,12 @@ impl Keeper {
             commands.push(LeaderCommand::Set(Setting::JobBytesMax(wanted.job_bytes)));
         }
         if !commands.is_empty() {
-            info!(?wanted, "the most that the members can hold");
+            info!(?wanted, "updating the cluster's capacity limits");
             if let Err(error) = changes::propose(state, commands).await {
-                warn!(error, "the most that there may be: not set yet");
+                warn!(
+                    error,
+                    "cannot update the cluster's capacity limits; will retry"
+                );
             }
         }
     }
@@ -376,7 +388,7 @@ impl Keeper {
             }));
         }
         if let Some(upto) = self.policy.purge_to(&view) {
-            info!(upto, "purging the log behind the snapshot");
+            info!(upto, "purging log entries covered by the snapshot");
             self.consensus.purge(upto).await;
         }
     }

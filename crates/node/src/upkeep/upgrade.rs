@@ -121,7 +121,7 @@ fn levels(state: &SharedState) -> Vec<(String, Option<u32>)> {
                 format!("{} ({})", member.name, seen.version),
                 Some(seen.level),
             ),
-            _ => (format!("{} (not heard yet)", member.name), None),
+            _ => (format!("{} (no contact yet)", member.name), None),
         }
     });
     told.collect()
@@ -159,8 +159,8 @@ impl Members {
             Some(status) if !status.behind.is_empty() => unfinished(&status.behind),
             _ => Refused {
                 why: format!(
-                    "the cluster has not risen to feature level {level} in time; `trellis status` shows \
-                     whether it has a leader, and whether a member is on its way"
+                    "timed out raising the feature level to {level}; check in `trellis status` that the cluster has \
+                     a leader and that no member is joining"
                 ),
                 again: true,
             },
@@ -184,8 +184,7 @@ impl Members {
         let Some(status) = status(state) else {
             let level = *state.observed.level().borrow();
             return Ok(format!(
-                "nothing to finish: the cluster is at feature level {level}, the newest that its members \
-                 understand"
+                "nothing to finish: the cluster is at feature level {level}, the highest that its members support"
             ));
         };
         if !status.behind.is_empty() {

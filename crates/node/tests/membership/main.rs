@@ -239,7 +239,7 @@ fn an_older_copy_of_the_folder_stops_even_if_it_is_tried_again_and_again() {
         cluster.start("n3");
         let members = cluster.node("n3").members().clone();
         let stop = cluster.on("n3", members.stopped());
-        assert!(stop.to_string().contains("older copy"), "{stop}");
+        assert!(stop.to_string().contains("outdated copy"), "{stop}");
         cluster.kill("n3");
     }
 
@@ -319,7 +319,7 @@ fn a_copy_of_a_node_that_runs_stops_and_nobody_else_notices() {
         cluster.start(&copy);
         let members = cluster.node(&copy).members().clone();
         let stop = cluster.on(&copy, members.stopped()).to_string();
-        assert!(stop.contains("older copy"), "{stop}");
+        assert!(stop.contains("outdated copy"), "{stop}");
         cluster.kill(&copy);
         cluster.start(original);
         cluster.wait_ready(&all);
@@ -733,7 +733,7 @@ fn whoever_asks_for_an_absent_member_is_told_why_it_is_absent() {
     for asked in [asked, &leader] {
         cluster.wait("the reason is known", |cluster| {
             why(cluster, asked, victim)?
-                .contains("no process listens")
+                .contains("no process is listening")
                 .then_some(())
         });
     }
@@ -749,13 +749,13 @@ fn whoever_asks_for_an_absent_member_is_told_why_it_is_absent() {
     });
     cluster.wait("that is told apart", |cluster| {
         why(cluster, asked, victim)?
-            .contains("no peer port of Trellis")
+            .contains("not a Trellis peer port")
             .then_some(())
     });
     let members = cluster.node(asked).members().clone();
     let invited = cluster.on(asked, members.add(&cluster.address(victim)));
     let refused = invited.expect_err("nobody to invite").why;
-    assert!(refused.contains("wanted is its peer address"), "{refused}");
+    assert!(refused.contains("expected its peer address"), "{refused}");
 
     cluster.kill(&leader);
     cluster.wait("advice names who is missing", |cluster| {

@@ -256,7 +256,7 @@ async fn take(
     for (name, sends, done) in results {
         let refused = match done {
             Ok(_) if sends => {
-                tracing::debug!(schedule = name, "its message is sent");
+                tracing::debug!(schedule = name, "sent a scheduled message");
                 continue;
             }
             // Somebody else was quicker; what he wrote is read next.
@@ -271,7 +271,7 @@ async fn take(
                 false => TRY_AGAIN,
             };
             known.not_before = Some(Instant::now() + pause);
-            tracing::warn!(schedule = name, error = %refused, "its message could not be sent; it is tried again");
+            tracing::warn!(schedule = name, error = %refused, "cannot send a scheduled message; will retry");
         }
     }
 }

@@ -33,19 +33,19 @@ pub enum Timing {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadTiming {
     /// It can't be read.
-    #[error("{0:?} is no cron expression: {1}")]
+    #[error("invalid cron expression {0:?}: {1}")]
     Cron(String, String),
     /// It exceeds the length limit.
     #[error("the cron expression has {0} characters; the limit is {CRON_BYTES_MAX}")]
     TooLong(usize),
     /// Its day never comes.
-    #[error("{0:?} never comes")]
+    #[error("the cron expression {0:?} never matches")]
     Never(String),
     /// Nobody knows it.
-    #[error("{0:?} is no time zone such as Europe/Berlin or UTC")]
+    #[error("unknown time zone {0:?}; expected a name such as Europe/Berlin or UTC")]
     Zone(String),
     /// It can't be read.
-    #[error("{0:?} is no moment such as 2027-01-04T09:00:00Z")]
+    #[error("invalid time {0:?}; expected a value such as 2027-01-04T09:00:00Z")]
     At(String),
 }
 

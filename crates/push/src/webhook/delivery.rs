@@ -186,7 +186,7 @@ impl Sender {
         };
         match tokio::time::timeout(webhook.timeout, exchange).await {
             Err(_) => DeliveryOutcome::Failed {
-                error: format!("no answer within {} s", webhook.timeout.as_secs()),
+                error: format!("no response within {} s", webhook.timeout.as_secs()),
                 pause: None,
                 kind: FailureKind::ServerError,
             },
@@ -276,9 +276,9 @@ fn describe_error(error: &reqwest::Error) -> String {
         last = cause;
     }
     let what = match () {
-        () if error.is_connect() => "no connection",
-        () if error.is_builder() => "the client can't be made",
-        () => "the connection broke",
+        () if error.is_connect() => "cannot connect",
+        () if error.is_builder() => "cannot create the HTTP client",
+        () => "connection lost",
     };
     match std::ptr::addr_eq(last, error) {
         true => what.to_owned(),

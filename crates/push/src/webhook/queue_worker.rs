@@ -338,13 +338,13 @@ impl QueueWorker {
                 }
             }
             DeliveryOutcome::Refused(why) => {
-                tracing::warn!(%queue, why, "a message was not sent");
+                tracing::warn!(%queue, why, "webhook not sent");
                 self.open_breaker(why)
             }
             DeliveryOutcome::Gone => {
-                let why = "the receiver answered 410 Gone";
+                let why = "the receiver responded with 410 Gone";
                 let end = self.open_breaker(why.to_owned());
-                tracing::warn!(%queue, why, "nothing is sent there until its consumer is set again");
+                tracing::warn!(%queue, why, "webhook delivery stopped until the consumer is set again");
                 stop_consumer(core, queue, &self.endpoint, why).await;
                 end
             }

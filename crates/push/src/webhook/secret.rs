@@ -74,7 +74,7 @@ impl Secret {
                 request: None,
             }),
             false => Err(format!(
-                "a secret is {PREFIX} and the base64 of {} to {} random bytes",
+                "a secret must be {PREFIX} followed by {} to {} random bytes in base64",
                 KEY_BYTES.start(),
                 KEY_BYTES.end()
             )),

@@ -31,7 +31,7 @@ pub enum AddressRefused {
     Malformed(String),
     /// The host resolves to an address that is neither public nor allowed.
     #[error(
-        "{host} leads to {address}, which is not on the internet; push_allow opens further networks"
+        "{host} resolves to {address}, which is not a public address; add its network to push_allow to permit it"
     )]
     Closed {
         /// The host as written in the URL.
@@ -41,7 +41,7 @@ pub enum AddressRefused {
     },
     /// The URL uses `http` outside the allowed networks, which would expose credentials and messages in
     /// transit.
-    #[error("http is only for networks that push_allow opens; use https")]
+    #[error("http is allowed only for networks in push_allow; use https")]
     Plain,
 }
 
@@ -76,16 +76,16 @@ impl UrlPolicy {
         let plain = match parsed.scheme() {
             "https" => false,
             "http" => true,
-            _ => return Err(malformed("it has to begin with https://")),
+            _ => return Err(malformed("the URL must start with https://")),
         };
         if !parsed.username().is_empty() || parsed.password().is_some() {
             return Err(malformed(
-                "no name and password: whoever gets a message knows it by its signature",
+                "the URL must not contain a user name or password; receivers authenticate webhooks by their signature",
             ));
         }
         let host = parsed.host_str().unwrap_or_default();
         if host.is_empty() {
-            return Err(malformed("it names no host"));
+            return Err(malformed("the URL has no host"));
         }
         match ip_literal(host) {
             Some(address) if !self.allows(address, plain) => match plain && is_public(address) {

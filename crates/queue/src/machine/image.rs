@@ -134,7 +134,7 @@ impl Loading {
             Row::Routing(table) => self.machine.routing.replace(table).is_none(),
             row => self.machine.load_queue_row(row, &mut self.queues),
         };
-        ensure(is_new, || format!("{key:?} is there twice"))
+        ensure(is_new, || format!("duplicate row {key:?}"))
     }
 
     fn take_tube(&mut self, row: TubeRow) -> Result<bool, BadImage> {
@@ -154,7 +154,10 @@ impl Loading {
             self.machine.holds.insert(row.id, hold);
         }
         ensure(row.unseen <= row.reserves, || {
-            format!("job {} was reserved unseen more often than at all", row.id)
+            format!(
+                "job {} has more unseen reservations than reservations",
+                row.id
+            )
         })?;
         if row.unseen > 0 {
             self.machine.unseen.insert(row.id, row.unseen);
@@ -176,7 +179,7 @@ impl Loading {
             self.machine.origins.insert(origin, live);
         } else {
             ensure(row.last_seq == 0 && !row.suspended, || {
-                format!("origin {origin} is over but not at rest")
+                format!("origin {origin} has expired but still has active state")
             })?;
         }
         Ok(self
@@ -254,12 +257,12 @@ impl Loading {
         let machine = &mut self.machine;
         for (id, tube) in machine.tubes.iter() {
             ensure((1..machine.meta.next_tube).contains(&id.0), || {
-                format!("tube {} has a number that was never given out", tube.name)
+                format!("tube {} has a number that was never assigned", tube.name)
             })?;
             for origin in &tube.references {
                 let live = machine.origins.get_mut(origin).ok_or_else(|| {
                     BadImage(format!(
-                        "tube {} is referred to by {origin}, not open",
+                        "tube {} is referenced by {origin}, which is not open",
                         tube.name
                     ))
                 })?;
@@ -280,12 +283,12 @@ impl Loading {
         for job in jobs.iter() {
             let id = job.id;
             ensure((1..machine.meta.next_job).contains(&id.0), || {
-                format!("job {id} has an id that was never given out")
+                format!("job {id} has an ID that was never assigned")
             })?;
             let tube = machine
                 .tubes
                 .get(job.tube)
-                .ok_or_else(|| BadImage(format!("job {id} is in no tube")))?;
+                .ok_or_else(|| BadImage(format!("job {id} does not belong to a tube")))?;
             let may_follow_queue = machine.at_level_3() && tube.managed.is_some();
             ensure(job.ttr >= Seconds(1) || may_follow_queue, || {
                 format!("job {id} has no TTR")
@@ -296,7 +299,7 @@ impl Loading {
                 (Standing::Buried(sequence), _) => {
                     ensure(
                         sequence < next_sequence && !tube.buried.contains_key(&sequence),
-                        || format!("job {id} has no place among the buried"),
+                        || format!("job {id} has an invalid position among the buried jobs"),
                     )?;
                     JobState::Buried { sequence }
                 }
@@ -309,20 +312,25 @@ impl Loading {
                     let Hold {
                         holder, sequence, ..
                     } = *hold;
-                    let live = machine
-                        .origins
-                        .get(&holder.origin)
-                        .ok_or_else(|| BadImage(format!("job {id} is held by {holder}, gone")))?;
+                    let live = machine.origins.get(&holder.origin).ok_or_else(|| {
+                        BadImage(format!(
+                            "job {id} is reserved by {holder}, which no longer exists"
+                        ))
+                    })?;
                     let session = live.sessions.get(&holder.connection);
                     ensure(
                         sequence < next_sequence
                             && !session.is_some_and(|held| held.holds.contains_key(&sequence)),
-                        || format!("job {id} has no place among the holds of {holder}"),
+                        || {
+                            format!(
+                                "job {id} has an invalid position among the reservations of {holder}"
+                            )
+                        },
                     )?;
                     hold.state()
                 }
                 (Standing::Reserved, None) => {
-                    return Err(BadImage(format!("job {id} is held by nobody")));
+                    return Err(BadImage(format!("job {id} is reserved but has no owner")));
                 }
             };
             let bytes = u64::from(job.body_bytes);
@@ -345,14 +353,14 @@ impl Loading {
         for wait in &self.waits {
             let session = wait.session;
             ensure(machine.origins.contains_key(&session.origin), || {
-                format!("{session} waits but its origin is gone")
+                format!("{session} is waiting, but its origin no longer exists")
             })?;
             ensure(!machine.is_parked(session), || {
                 format!("{session} waits twice")
             })?;
             ensure(
                 wait.sequence < machine.meta.next_sequence && places.insert(wait.sequence),
-                || format!("{session} has no place in line"),
+                || format!("{session} has an invalid position in the wait list"),
             )?;
             let names: BTreeSet<&TubeName> = wait.tubes.iter().collect();
             ensure(names.len() == wait.tubes.len(), || {

@@ -25,7 +25,7 @@ const ITEM_TAG: u8 = 0x7a;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrame {
     /// The head is not what a batch starts with, or an item goes past the end.
-    #[error("not a batch: {0}")]
+    #[error("invalid batch: {0}")]
     Layout(&'static str),
     /// The bytes are not those that were encoded.
     #[error("checksum {found:08x} instead of {expected:08x}")]
@@ -36,7 +36,7 @@ pub enum BadFrame {
         found: u32,
     },
     /// A newer binary made it.
-    #[error("feature level {0} is not understood")]
+    #[error("feature level {0} is not supported")]
     Level(u32),
     /// More items than a batch may have.
     #[error("{0} commands in one batch")]
@@ -213,10 +213,10 @@ fn head(frame: &[u8]) -> Result<(OriginId, u64), BadFrame> {
         (SEQ_AT, SEQ_TAG),
     ];
     if frame.len() < HEAD_BYTES {
-        return Err(BadFrame::Layout("shorter than its head"));
+        return Err(BadFrame::Layout("shorter than its header"));
     }
     if tags.iter().any(|(at, tag)| frame[*at] != *tag) {
-        return Err(BadFrame::Layout("its head has other fields"));
+        return Err(BadFrame::Layout("its header has unexpected fields"));
     }
     let origin = OriginId {
         node: NodeId(u64_at(frame, NODE_AT + 1)),
@@ -258,7 +258,7 @@ impl Items<'_> {
             .ok()
             .and_then(|length| usize::try_from(length).ok())
             .filter(|length| *length <= rest.len())
-            .ok_or(BadFrame::Layout("an item goes past the end"))?;
+            .ok_or(BadFrame::Layout("an item extends past the end"))?;
         let from = self.at + 1 + before - rest.len();
         self.at = from + length;
         Ok(Some((from, self.at)))

@@ -48,7 +48,7 @@ pub fn encode_leader(command: &LeaderCommand) -> Bytes {
 ///
 /// [`BadFrame::Undecodable`] if it is none that this binary knows.
 pub fn decode_leader(raw: &Bytes) -> Result<LeaderCommand, BadFrame> {
-    let unknown = || BadFrame::Undecodable("an unknown command of the leader".into());
+    let unknown = || BadFrame::Undecodable("unknown leader command".into());
     let decoded = pb::LeaderCommand::decode(raw.clone())
         .map_err(|error| BadFrame::Undecodable(error.to_string()))?;
     Ok(match decoded.command.ok_or_else(unknown)? {

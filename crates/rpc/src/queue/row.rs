@@ -10,7 +10,7 @@ use crate::pb::{self, job_row::State, row::Row as Wire};
 
 /// Why some bytes are no row.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a row: {0}")]
+#[error("invalid row: {0}")]
 pub struct BadRow(String);
 
 /// The bytes of one row of the machine's image.
@@ -245,11 +245,11 @@ fn name(raw: &[u8]) -> Result<TubeName, BadRow> {
 }
 
 fn known<T>(row: Option<T>) -> Result<T, BadRow> {
-    row.ok_or_else(|| BadRow("a word that is not known".to_owned()))
+    row.ok_or_else(|| BadRow("unknown enum value".to_owned()))
 }
 
 fn missing(what: &str) -> BadRow {
-    BadRow(format!("without {what}"))
+    BadRow(format!("missing {what}"))
 }
 
 fn session(session: Option<pb::Session>) -> Result<SessionId, BadRow> {

@@ -72,8 +72,8 @@ impl AccessControl {
             networks,
             policy,
             file,
-            connections: RateLimitedLog::new("connections to an HTTP port are refused"),
-            requests: RateLimitedLog::new("requests are refused"),
+            connections: RateLimitedLog::new("refusing connections to an HTTP port"),
+            requests: RateLimitedLog::new("refusing requests"),
         }))
     }
 
@@ -82,7 +82,7 @@ impl AccessControl {
         let admits = self.0.networks.allows(address.ip());
         if !admits {
             self.0.connections.note(&format_args!(
-                "{} is in no network that is allowed",
+                "{} is not in an allowed network",
                 address.ip()
             ));
         }
@@ -170,11 +170,16 @@ impl Caller {
         let denied = match &self.token {
             Ok(token) => Denied {
                 code: Code::NotAllowed,
-                reason: format!("the token {:?} lacks the right {permission}", token.name),
+                reason: format!(
+                    "the token {:?} lacks the permission {permission}",
+                    token.name
+                ),
             },
             Err(error) => Denied {
                 code: Code::NoToken,
-                reason: format!("{error}; this needs one with the right {permission}"),
+                reason: format!(
+                    "{error}; this request requires a token with the permission {permission}"
+                ),
             },
         };
         self.control

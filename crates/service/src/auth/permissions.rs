@@ -36,18 +36,20 @@ enum Queues {
 }
 
 /// The syntax, for error messages.
-const KNOWN: &str =
-    "admin (everything), backup, and read, produce, consume or admin with :QUEUE or :BEGINNING*";
+const KNOWN: &str = "admin (everything), backup, or read, produce, consume or admin with an optional :QUEUE or :PREFIX*";
 
 impl Permissions {
     /// Parses permissions such as `admin`, `backup`, `read`, `produce:mail` and `consume:mail-*`.
     pub fn parse<S: AsRef<str>>(names: &[S]) -> Result<Self, String> {
         if names.is_empty() {
-            return Err(format!("no right is given; there are {KNOWN}"));
+            return Err(format!(
+                "at least one permission is required; expected {KNOWN}"
+            ));
         }
         let granted = names.iter().map(|word| {
             let word = word.as_ref();
-            Granted::parse(word).ok_or_else(|| format!("{word:?} is no right; there are {KNOWN}"))
+            Granted::parse(word)
+                .ok_or_else(|| format!("invalid permission {word:?}; expected {KNOWN}"))
         });
         granted.collect::<Result<_, _>>().map(Self)
     }
@@ -236,7 +238,7 @@ mod tests {
         ] {
             let found = Permissions::parse(&["read", word]).expect_err(word);
             assert!(
-                found.starts_with(&format!("{word:?} is no right")),
+                found.starts_with(&format!("invalid permission {word:?}")),
                 "{found}"
             );
         }

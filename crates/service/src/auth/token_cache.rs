@@ -122,10 +122,7 @@ async fn fetch(local: &LocalQueues, id: &str) -> Result<Option<String>, Problem>
         let problem = forward_problem(TOKEN_GROUP, error);
         Problem::new(
             problem.code(),
-            format!(
-                "whose token this is can't be found out: {}",
-                problem.detail()
-            ),
+            format!("cannot verify the token: {}", problem.detail()),
         )
     };
     let result = async {

@@ -122,7 +122,7 @@ fn find(tokens: &Tokens, token: &str, now: Timestamp) -> Result<Arc<Entry>, Toke
 
 /// Errors begin with their position.
 fn parse(bytes: &[u8]) -> Result<Tokens, String> {
-    let text = std::str::from_utf8(bytes).map_err(|_| " is no text".to_owned())?;
+    let text = std::str::from_utf8(bytes).map_err(|_| " is not valid UTF-8".to_owned())?;
     let contents: FileContents = toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start));
         let line = before.map_or(1, |before| before.matches('\n').count() + 1);
@@ -139,19 +139,19 @@ fn parse(bytes: &[u8]) -> Result<Tokens, String> {
         let invalid = |why: &str| format!("{named}{why}");
         let until = token.until.map(|until| {
             let why = format!(
-                "until is {until}; allowed is a time with its zone, such as 2030-01-31T00:00:00Z"
+                "invalid until {until}; expected a time with a zone, such as 2030-01-31T00:00:00Z"
             );
             parse_expiry(&until).ok_or_else(|| invalid(&why))
         });
         let entry = Entry {
             rights: Permissions::parse(&token.rights).map_err(|why| invalid(&why))?,
             sha256: from_hex(&token.sha256)
-                .ok_or_else(|| invalid("sha256 has not 64 hexadecimal digits"))?,
+                .ok_or_else(|| invalid("sha256 must have 64 hexadecimal digits"))?,
             until: until.transpose()?,
             name: token.name,
         };
         if tokens.insert(token.id, Arc::new(entry)).is_some() {
-            return Err(invalid("another one has the same id"));
+            return Err(invalid("another token has the same id"));
         }
     }
     Ok(tokens)
@@ -196,7 +196,7 @@ impl GeneratedToken {
         Permissions::parse(rights)?;
         if name.is_empty() || name.len() > 100 || name.chars().any(char::is_control) {
             return Err(format!(
-                "the name is {name:?}; allowed are 1 to 100 bytes that can be printed"
+                "invalid name {name:?}; expected 1 to 100 bytes of printable text"
             ));
         }
         let id = to_hex(&random()?[..6]);
@@ -215,7 +215,7 @@ impl GeneratedToken {
         if let Some(days) = days {
             let until =
                 Timestamp::now().checked_add(SignedDuration::from_hours(24 * i64::from(days)));
-            let until = until.map_err(|_| "so many days are beyond the year 9999")?;
+            let until = until.map_err(|_| "the token would expire after the year 9999")?;
             entry.push_str(&format!("until = {until:.0}\n"));
         }
         Ok(Self {
@@ -236,9 +236,9 @@ impl fmt::Debug for GeneratedToken {
 impl fmt::Display for TokenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Missing => "there is no token",
-            Self::Invalid => "the token is not known here",
-            Self::Expired => "the token's time is over",
+            Self::Missing => "no token was provided",
+            Self::Invalid => "unknown token",
+            Self::Expired => "the token has expired",
         })
     }
 }
@@ -321,16 +321,15 @@ mod tests {
         );
         assert!(
             changed("\"read\"", "\"reed\"")
-                .starts_with(", token \"ann\": \"reed\" is no right; there are ")
+                .starts_with(", token \"ann\": invalid permission \"reed\"; expected ")
         );
         assert!(changed("sha256 = \"", "sha256 = \"0").contains("64 hexadecimal digits"));
         assert!(
-            changed("sha256", "until = 2030-01-31\nsha256")
-                .contains("allowed is a time with its zone")
+            changed("sha256", "until = 2030-01-31\nsha256").contains("expected a time with a zone")
         );
         let twice = parse(format!("{good}{good}").as_bytes()).expect_err("one id");
-        assert_eq!(twice, ", token \"ann\": another one has the same id");
-        assert_eq!(parse(b"\xff").expect_err("bytes"), " is no text");
+        assert_eq!(twice, ", token \"ann\": another token has the same id");
+        assert_eq!(parse(b"\xff").expect_err("bytes"), " is not valid UTF-8");
         assert!(parse(b"").expect("nobody yet").is_empty());
     }
 }

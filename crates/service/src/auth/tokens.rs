@@ -101,7 +101,7 @@ pub(crate) async fn delete(
         let document = replica.machine.document(DocumentKind::Token, &name);
         document.map(|document| document.version)
     };
-    let missing = || Problem::new(Code::TokenNotFound, format!("there is no token {id:?}"));
+    let missing = || Problem::new(Code::TokenNotFound, format!("token {id:?} does not exist"));
     let version = cx
         .local
         .read_linearizable(read)

@@ -151,7 +151,7 @@ pub(crate) async fn show(
         return Err(Problem::no_queue(queue.as_str()));
     };
     let missing = || {
-        let detail = format!("{queue} has no message {id:?} (any more)");
+        let detail = format!("message {id:?} does not exist in {queue}");
         Problem::new(Code::MessageNotFound, detail)
     };
     let (view, body) = found.ok_or_else(missing)?;

@@ -62,11 +62,11 @@ pub(crate) async fn act(
             Selection::of_dead(cx.local, &queue, body.action == Verb::Redrive).await?
         }
         (None, None, true) => {
-            let detail = "select them first (POST …/selections), and look how many they are";
+            let detail = "select the messages first (POST …/selections) and check their count";
             return Err(Problem::new(Code::SelectionNeeded, detail));
         }
         _ => {
-            let detail = "name the messages in one way: selection, ids or all";
+            let detail = "specify exactly one of selection, ids and all";
             return Err(Problem::new(Code::SelectionNeeded, detail));
         }
     };
@@ -82,13 +82,16 @@ fn parse_action(body: &bulk::Action) -> Result<Action, Problem> {
     let to = match (&body.to, body.action) {
         (Some(name), Verb::Move) => Some(parse_queue("to", name)?),
         (None, Verb::Move) => {
-            return Err(Problem::contradiction("to", "`move` needs `to`, a queue"));
+            return Err(Problem::contradiction(
+                "to",
+                "`move` requires a target queue in `to`",
+            ));
         }
-        (Some(_), _) => return Err(Problem::contradiction("to", "only `move` knows `to`")),
+        (Some(_), _) => return Err(Problem::contradiction("to", "`to` applies only to `move`")),
         (None, _) => None,
     };
     if body.in_flight && body.action != Verb::Delete {
-        let detail = "only `delete` reaches messages that workers have";
+        let detail = "only `delete` can act on messages in flight";
         return Err(Problem::contradiction("in_flight", detail));
     }
     Ok(match (body.action, to) {
@@ -109,7 +112,7 @@ async fn act_on_ids(
 ) -> Result<u64, Problem> {
     let (found, max) = (ids.len(), limits::ACTED_ON_MAX);
     if found > max {
-        let detail = format!("these are {found} messages; allowed are up to {max}");
+        let detail = format!("the request has {found} messages; the limit is {max}");
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("ids"));
     }
     let jobs = ids.iter().map(|id| parse_id("ids", id));
@@ -279,7 +282,7 @@ pub(crate) async fn delete_selected(
         0 => Ok(()),
         left => {
             let detail = format!(
-                "{done} messages are deleted, {left} are left: repeat this request with `selection`"
+                "{done} messages were deleted and {left} remain: repeat this request with `selection`"
             );
             Err(Problem::new(Code::NotEmpty, detail).with_selection(selection.text()))
         }

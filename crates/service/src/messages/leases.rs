@@ -19,11 +19,11 @@ pub fn check_consumer(local: &LocalQueues, queue: &TubeName, wanted: Kind) -> Re
     let reason = match kind {
         _ if kind == wanted => return Ok(()),
         Kind::Pull => return Ok(()),
-        Kind::Url => "its messages are sent to an address",
-        Kind::Function => "its messages go to workers of /v1/work",
-        Kind::Unknown => "its consumer is of a kind that only a newer release knows",
+        Kind::Url => "the queue's messages are delivered as webhooks",
+        Kind::Function => "the queue's messages are delivered to workers of /v1/work",
+        Kind::Unknown => "the queue's consumer type requires a newer release",
     };
-    let detail = format!("{reason}; DELETE /v1/queues/{queue}/consumer lets everybody pull");
+    let detail = format!("{reason}; DELETE /v1/queues/{queue}/consumer enables pulls");
     Err(Problem::new(Code::NotPull, detail))
 }
 

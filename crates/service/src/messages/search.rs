@@ -127,7 +127,8 @@ impl FromStr for Position {
             job,
         ] = numbers[..]
         else {
-            let detail = format!("{text:?} is not what `next` of the page before said");
+            let detail =
+                format!("invalid cursor {text:?}; expected the `next` value of the previous page");
             return Err(Problem::malformed("cursor", detail));
         };
         let cursor = Cursor {

@@ -33,7 +33,7 @@ pub(crate) async fn select(
     } = request;
     let filter = body.filter.check()?;
     if filter.is_empty() && !body.all {
-        let detail = "say what they have in common (`filter`), or \"all\": true";
+        let detail = "specify a `filter`, or \"all\": true";
         return Err(Problem::new(Code::SelectionNeeded, detail).with_field("filter"));
     }
     let mut selection = Selection::new(cx.local, &queue, body.state, filter, false).await?;
@@ -176,13 +176,13 @@ impl Selection {
             |detail: &str| Problem::new(Code::SelectionNeeded, detail).with_field("selection");
         let json = URL_SAFE_NO_PAD.decode(text).ok();
         let selection = json.and_then(|json| serde_json::from_slice::<Self>(&json).ok());
-        let selection =
-            selection.ok_or_else(|| invalid("this is no selection: `selections` makes one"))?;
+        let selection = selection
+            .ok_or_else(|| invalid("invalid selection: create one with POST …/selections"))?;
         if selection.queue != *queue {
-            return Err(invalid("this selection is of another queue"));
+            return Err(invalid("this selection belongs to another queue"));
         }
         if local.read_local(|replica| replica.now)? > selection.expires_at() {
-            return Err(invalid("this selection has expired: select again"));
+            return Err(invalid("this selection has expired: create a new one"));
         }
         Ok(selection)
     }

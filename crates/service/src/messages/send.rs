@@ -35,18 +35,21 @@ pub(crate) async fn send(
     let messages = body.into_messages()?;
     if messages.len() > limits::MESSAGES_PER_COMMAND_MAX {
         let (found, max) = (messages.len(), limits::MESSAGES_PER_COMMAND_MAX);
-        let detail = format!("these are {found} messages; allowed are up to {max}");
+        let detail = format!("the request has {found} messages; the limit is {max}");
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("messages"));
     }
     if messages.is_empty() {
-        return Err(Problem::malformed("messages", "there is no message"));
+        return Err(Problem::malformed(
+            "messages",
+            "the request has no messages",
+        ));
     }
     let messages = messages.into_iter().map(parse_message);
     let messages = messages.collect::<Result<Vec<_>, _>>()?;
     let bytes: usize = messages.iter().map(|message| message.body.len()).sum();
     if bytes > limits::BATCH_OF_MESSAGES_BYTES_MAX {
         let max = limits::BATCH_OF_MESSAGES_BYTES_MAX;
-        let detail = format!("the bodies have {bytes} bytes; allowed are {max} together");
+        let detail = format!("the bodies total {bytes} bytes; the limit is {max}");
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("messages"));
     }
     let send = managed::Send {
@@ -69,7 +72,7 @@ fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
     };
     if body.len() > limits::MESSAGE_BYTES_MAX {
         let (found, max) = (body.len(), limits::MESSAGE_BYTES_MAX);
-        let detail = format!("the body has {found} bytes; allowed are up to {max}");
+        let detail = format!("the body has {found} bytes; the limit is {max}");
         return Err(Problem::new(Code::TooLarge, detail).with_field("body"));
     }
     let max = limits::MESSAGE_DELAY_SECONDS_MAX;
@@ -79,7 +82,7 @@ fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
     }
     let dedup = match (message.dedup, message.dedup_id) {
         (Some(_), Some(_)) => {
-            let detail = "dedup_id is short for dedup: say one of them";
+            let detail = "specify either dedup_id or dedup, not both";
             return Err(Problem::contradiction("dedup_id", detail));
         }
         (Some(dedup), None) => Some(dedup),
@@ -117,7 +120,7 @@ pub(super) fn check_labels(
         .sum();
     let max = limits::LABELS_BYTES_MAX;
     if bytes > max {
-        let detail = format!("the labels have {bytes} bytes; allowed are {max} together");
+        let detail = format!("the labels total {bytes} bytes; the limit is {max}");
         return Err(Problem::new(Code::TooLarge, detail).with_field("labels"));
     }
     Ok(labels.into_iter().collect())

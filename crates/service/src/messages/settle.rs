@@ -23,7 +23,7 @@ pub(crate) async fn settle(
         body.ack.len() + body.fail.len() + body.release.len() + body.extend.len() + body.dead.len();
     let max = limits::MESSAGES_PER_COMMAND_MAX;
     if found > max {
-        let detail = format!("these are {found} outcomes; allowed are up to {max}");
+        let detail = format!("the request has {found} outcomes; the limit is {max}");
         return Err(Problem::new(Code::BatchTooLarge, detail));
     }
     let outcomes = parse_outcomes(body)?;

@@ -63,7 +63,7 @@ pub(crate) async fn put(
         Ok(())
     });
     let response = response.await?;
-    tracing::info!(%queue, kind = ?body.kind, url, by = ?cx.caller, "the queue has another consumer");
+    tracing::info!(%queue, kind = ?body.kind, url, by = ?cx.caller, "queue consumer changed");
     Ok(Consumer {
         secret: generated,
         ..response
@@ -100,7 +100,7 @@ pub(crate) async fn rotate_secret(
         let consumer = notes.consumer.as_mut();
         let consumer = consumer.filter(|consumer| consumer.kind == Kind::Url);
         let consumer = consumer.ok_or_else(|| {
-            let detail = "only a queue whose messages are sent to an address has a secret";
+            let detail = "only a queue with a webhook has a secret";
             Problem::new(Code::Contradiction, detail)
         })?;
         if let Some(original) = fresh.find_original(&consumer.secrets) {
@@ -141,11 +141,11 @@ pub(super) async fn validate(
         _ if !url.is_empty() => {
             return Err(Problem::contradiction(
                 "url",
-                "only the kind \"url\" has an address",
+                "only the kind \"url\" has a URL",
             ));
         }
         _ if given.is_some() => {
-            let detail = "only what is sent to an address is signed";
+            let detail = "only the kind \"url\" has a secret";
             return Err(Problem::contradiction("secret", detail));
         }
         _ => {}
@@ -242,7 +242,7 @@ pub(crate) async fn check_url(
     url: &str,
 ) -> Result<(), Problem> {
     if url.is_empty() || url.len() > URL_BYTES_MAX {
-        let detail = format!("the kind \"url\" needs an address of at most {URL_BYTES_MAX} bytes");
+        let detail = format!("the kind \"url\" requires a URL of at most {URL_BYTES_MAX} bytes");
         return Err(Problem::malformed("url", detail));
     }
     let push = local.push()?;
@@ -255,7 +255,8 @@ pub(crate) async fn check_url(
         noted.count()
     })?;
     if others >= RECEIVERS_MAX {
-        let detail = format!("{RECEIVERS_MAX} queues have a consumer: that is the most");
+        let detail =
+            format!("the limit of {RECEIVERS_MAX} queues with a consumer has been reached");
         return Err(Problem::new(Code::MemoryFull, detail));
     }
     Ok(())

@@ -109,7 +109,7 @@ async fn wait_until_deleted(local: &LocalQueues, selection: &Selection) -> Resul
         settings.is_some_and(|(queue, _)| Some(queue.version) <= selection.deleting)
     })? {
         if Instant::now() >= deadline {
-            let detail = "the queue is still being deleted: repeat this request with `selection` to wait for the end";
+            let detail = "the queue is still being deleted: repeat this request with `selection` to wait for completion";
             return Err(Problem::new(Code::NotEmpty, detail).with_selection(selection.text()));
         }
         sleep(POLL_INTERVAL).await;

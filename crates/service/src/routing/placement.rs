@@ -29,8 +29,8 @@ pub(crate) fn check_same_group(
         return Ok(());
     }
     let detail = format!(
-        "{queue} belongs to group {own} and {other} to group {others}, and messages don't go from one group to another: \
-         delete the one that is empty, place its name beside the other (`trellis tubes place`), and make it again"
+        "{queue} belongs to group {own} and {other} to group {others}, but messages cannot move between groups: \
+         delete the empty queue, assign its name to the other's group (`trellis tubes place`), and create it again"
     );
     Err(Problem::contradiction(field, &detail))
 }

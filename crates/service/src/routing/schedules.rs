@@ -83,7 +83,8 @@ async fn check_unique(
             None => unavailable = Some(group),
             Some(true) => {
                 let detail = format!(
-                    "group {group} has a schedule {name:?}, and {queue} belongs to group {owner}: delete that one first"
+                    "schedule {name:?} already exists in group {group}, but {queue} belongs to group {owner}: \
+                     delete the existing schedule first"
                 );
                 return Err(Problem::new(Code::Conflict, detail).with_field("queue"));
             }
@@ -95,7 +96,8 @@ async fn check_unique(
         && exists_in(call, name, owner).await != Some(true)
     {
         let detail = format!(
-            "group {group} may have a schedule {name:?}, and does not answer: nothing was done, try again when it does"
+            "group {group} is unreachable and may have a schedule {name:?}: nothing was changed; retry when the \
+             group is available"
         );
         return Err(Problem::new(Code::NoMajority, detail));
     }

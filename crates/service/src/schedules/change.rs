@@ -47,7 +47,7 @@ pub(crate) async fn put(
         schedule.replace(previous);
     }
     if schedule.next.is_none() {
-        return Err(Problem::new(Code::BadSchedule, "that moment is over").with_field("at"));
+        return Err(Problem::new(Code::BadSchedule, "the time is in the past").with_field("at"));
     }
     precondition.check(version)?;
     if query.dry_run {
@@ -114,13 +114,13 @@ fn parse(
         }
         (None, Some(at)) if new.zone.is_none() => Timing::at(at),
         (None, Some(_)) => {
-            let detail = "`at` names its own zone, as in 2027-01-04T09:00:00+01:00";
+            let detail = "`at` includes its own UTC offset, as in 2027-01-04T09:00:00+01:00, and cannot be combined with `zone`";
             return Err(Problem::contradiction("zone", detail));
         }
         _ => {
             return Err(Problem::contradiction(
                 "cron",
-                "either `cron` or `at` says when",
+                "specify exactly one of `cron` and `at`",
             ));
         }
     };
@@ -136,13 +136,13 @@ fn parse(
         (Some(queue), None) => parse_queue("queue", queue)?,
         (None, Some(_)) => own_queue(name)?,
         _ => {
-            let detail = "either `queue` or `url` says who gets the messages";
+            let detail = "specify exactly one of `queue` and `url`";
             return Err(Problem::contradiction("queue", detail));
         }
     };
     let body = new.body.as_ref().map_or("null", |body| body.get());
     if body.len() > BODY_BYTES_MAX {
-        let detail = format!("the body of a schedule has at most {BODY_BYTES_MAX} bytes");
+        let detail = format!("the body of a schedule must not exceed {BODY_BYTES_MAX} bytes");
         return Err(Problem::new(Code::TooLarge, detail).with_field("body"));
     }
     let priority = new.priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT);

@@ -108,7 +108,7 @@ pub(crate) async fn find(
     let missing = || {
         Problem::new(
             Code::ScheduleNotFound,
-            format!("there is no schedule {name:?}"),
+            format!("schedule {name:?} does not exist"),
         )
     };
     local.read_linearizable(read).await?.ok_or_else(missing)

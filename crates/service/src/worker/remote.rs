@@ -97,8 +97,9 @@ impl RemoteSessions {
         match sent {
             Some(Ok(())) => Ok(()),
             _ => {
-                let detail =
-                    format!("group {to} takes nothing more of this worker now: say it again");
+                let detail = format!(
+                    "group {to} cannot accept more frames from this worker at the moment: send the frame again"
+                );
                 Err(Problem::new(Code::NotServing, detail))
             }
         }

@@ -145,7 +145,7 @@ impl Session {
             (_, Some(number), None) => self.settle(number, frame).await.map(Some),
             (_, None, Some(queue)) => self.subscribe(queue, &frame).await.map(|()| None),
             _ => {
-                let detail = "say for which queue you work (`queue`), or what became of a `batch`";
+                let detail = "specify `queue` to subscribe, or `batch` to report a result";
                 Err(Problem::new(Code::Malformed, detail))
             }
         };
@@ -198,7 +198,7 @@ impl Session {
         let has_no_outcome =
             frame.ack.is_empty() && frame.retry.is_empty() && frame.error.is_none();
         if !has_no_outcome || frame.delay_s.is_some() {
-            let detail = "ack, retry, error and delay_s belong to a `batch`";
+            let detail = "ack, retry, error and delay_s require `batch`";
             return Err(Problem::new(Code::Malformed, detail));
         }
         let queue = parse_queue("queue", queue)?;
@@ -209,7 +209,7 @@ impl Session {
         let fill_time = frame.max_batch_wait_ms.unwrap_or(0);
         let fill_time = within("max_batch_wait_ms", fill_time, 0..=FILL_MS_MAX)?;
         if self.batches.len() + self.collecting.len() >= BATCHES_MAX {
-            let detail = format!("one worker has at most {BATCHES_MAX} batches at the same time");
+            let detail = format!("a worker can have at most {BATCHES_MAX} batches at a time");
             return Err(Problem::new(Code::BatchTooLarge, detail));
         }
         let subscription = Subscription {
@@ -334,13 +334,13 @@ impl Session {
     /// Messages that the frame does not name succeed, unless it has an error.
     async fn settle(&mut self, number: u64, frame: WorkerFrame) -> Result<Settled, Problem> {
         if frame.max_batch_size.or(frame.max_batch_wait_ms).is_some() || frame.encoding.is_some() {
-            let detail = "max_batch_size, max_batch_wait_ms and encoding belong to a `queue`";
+            let detail = "max_batch_size, max_batch_wait_ms and encoding require `queue`";
             return Err(Problem::new(Code::Malformed, detail));
         }
         let max = limits::MESSAGE_DELAY_SECONDS_MAX;
         let delay = within("delay_s", frame.delay_s.unwrap_or(0), 0..=max)?;
         let Some(batch) = self.batches.get(&number) else {
-            let detail = format!("this worker has no batch {number} that is not answered");
+            let detail = format!("this worker has no pending batch {number}");
             return Err(Problem::new(Code::MessageNotFound, detail).with_field("batch"));
         };
         let named = |field: &str, names: &[String]| {

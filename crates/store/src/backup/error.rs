@@ -5,18 +5,18 @@ use std::io;
 #[non_exhaustive]
 pub enum BadBackup {
     /// Something else.
-    #[error("is no backup of Trellis")]
+    #[error("is not a Trellis backup")]
     NotOurs,
     /// Another version's.
     #[error(
-        "was written by Trellis {version}, and this program is too old to read it: use that version, or a newer one"
+        "was written by Trellis {version}, which is too new for this binary: use that version or a newer one"
     )]
     Newer {
         /// The version that wrote it.
         version: String,
     },
     /// Not what was written.
-    #[error("is damaged: {place}, {what}")]
+    #[error("is damaged: {place}: {what}")]
     Damaged {
         /// Where.
         place: String,
@@ -24,7 +24,7 @@ pub enum BadBackup {
         what: String,
     },
     /// The rest is missing.
-    #[error("is not whole: it ends at byte {at}, in {place}")]
+    #[error("is incomplete: it ends at byte {at}, in {place}")]
     Cut {
         /// Its length.
         at: u64,
@@ -32,13 +32,13 @@ pub enum BadBackup {
         place: String,
     },
     /// The node that wrote it had to stop.
-    #[error("is not whole: the node that wrote it stopped, because {0}")]
+    #[error("is incomplete: the node stopped writing it, because {0}")]
     Broken(String),
     /// It can't be read.
-    #[error("can't be read: {0}")]
+    #[error("cannot be read: {0}")]
     Read(io::Error),
     /// What it holds can't be kept.
-    #[error("can't be unpacked: {0}")]
+    #[error("cannot be unpacked: {0}")]
     Write(io::Error),
 }
 

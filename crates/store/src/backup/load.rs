@@ -44,11 +44,11 @@ pub fn load<R: Read>(
     if let Some(error) = failed {
         return Err(error);
     }
-    let machine = machine.map_err(|bad| BadBackup::damaged("as a whole", bad.0))?;
+    let machine = machine.map_err(|bad| BadBackup::damaged("the state", bad.0))?;
     let (found, said) = (machine.digest(), reader.head().digest);
     if found != said {
-        let what = format!("its digest is {found:016x}, not {said:016x}");
-        return Err(BadBackup::damaged("as a whole", what));
+        let what = format!("the digest is {found:016x}, expected {said:016x}");
+        return Err(BadBackup::damaged("the state", what));
     }
     let server = machine.server();
     let found = [server.ready, server.reserved, server.delayed, server.buried];
@@ -56,7 +56,10 @@ pub fn load<R: Read>(
         .end()
         .map(|end| [end.ready, end.reserved, end.delayed, end.buried]);
     if said != Some(found) {
-        return Err(BadBackup::damaged("its end", "it counts other jobs"));
+        return Err(BadBackup::damaged(
+            "the trailer",
+            "the job counts do not match",
+        ));
     }
     Ok(machine)
 }
@@ -75,7 +78,7 @@ fn look(record: &pb::BackupRecord) -> Result<Row, BadBackup> {
         true => Ok(row),
         false => Err(BadBackup::damaged(
             format!("{:?}", row.key()),
-            "its body is not the one that was put",
+            "the body does not match its checksum or length",
         )),
     }
 }

@@ -101,31 +101,34 @@ impl<R: Read> BackupReader<R> {
                 let follows = block.number == self.block.number + 1;
                 if !follows || block.bytes > BLOCK_BYTES_MAX || block.plain_bytes > BLOCK_BYTES_MAX
                 {
-                    let what = format!("its mark is that of block {}", block.number);
+                    let what = format!("the marker belongs to block {}", block.number);
                     return Err(BadBackup::damaged(self.place(), what));
                 }
                 self.begin = self.raw.len();
                 self.read(u64::from(block.bytes))?;
                 if crc32c::crc32c(&self.raw[self.begin..]) != block.crc {
-                    return Err(BadBackup::damaged(self.place(), "its checksum is wrong"));
+                    return Err(BadBackup::damaged(self.place(), "checksum mismatch"));
                 }
                 self.block = block;
                 Ok(true)
             }
             Mark::End(end) => {
                 if end.blocks != self.block.number {
-                    let what = format!("of {} blocks {} are there", end.blocks, self.block.number);
-                    return Err(BadBackup::damaged("its end", what));
+                    let what = format!(
+                        "expected {} blocks, found {}",
+                        end.blocks, self.block.number
+                    );
+                    return Err(BadBackup::damaged("the trailer", what));
                 }
                 let mut more = [0];
                 if read_some(&mut self.input, &mut more).map_err(BadBackup::Read)? > 0 {
-                    return Err(BadBackup::damaged("behind its end", "something follows"));
+                    return Err(BadBackup::damaged("after the trailer", "unexpected data"));
                 }
                 self.end = Some(end);
                 Ok(false)
             }
             Mark::Broken(why) => Err(BadBackup::Broken(why)),
-            Mark::Head(_) => Err(BadBackup::damaged(self.place(), "it has a second head")),
+            Mark::Head(_) => Err(BadBackup::damaged(self.place(), "duplicate header")),
         }
     }
 
@@ -148,10 +151,10 @@ impl<R: Read> BackupReader<R> {
     /// Where the reader is, for people.
     fn place(&self) -> String {
         if self.head.layout == 0 {
-            return "its head".to_owned();
+            return "the header".to_owned();
         }
         let begin = self.at - self.raw.len() as u64;
-        format!("block {} from byte {begin}", self.block.number + 1)
+        format!("block {} at byte {begin}", self.block.number + 1)
     }
 
     fn next_mark(&mut self) -> Result<Mark, BadBackup> {
@@ -161,23 +164,26 @@ impl<R: Read> BackupReader<R> {
         let (magic, bytes) = self.raw.split_at(4);
         let bytes = bytes.try_into().map_or(0, u32::from_le_bytes);
         if magic != SKIPPABLE || bytes > MARK_BYTES_MAX {
-            return Err(BadBackup::damaged(self.place(), "it begins with no mark"));
+            return Err(BadBackup::damaged(self.place(), "the marker is missing"));
         }
         self.read(u64::from(bytes))?;
         let content = self.raw[8..].strip_prefix(WORD);
         let Some((crc, message)) = content.and_then(|content| content.split_first_chunk::<4>())
         else {
-            return Err(BadBackup::damaged(self.place(), "its mark is not Trellis'"));
+            return Err(BadBackup::damaged(
+                self.place(),
+                "the marker is not a Trellis marker",
+            ));
         };
         if crc32c::crc32c(message) != u32::from_le_bytes(*crc) {
             return Err(BadBackup::damaged(
                 self.place(),
-                "the checksum of its mark is wrong",
+                "checksum mismatch in the marker",
             ));
         }
         match pb::BackupMark::decode(message) {
             Ok(pb::BackupMark { mark: Some(mark) }) => Ok(mark),
-            Ok(_) => Err(BadBackup::damaged(self.place(), "its mark says nothing")),
+            Ok(_) => Err(BadBackup::damaged(self.place(), "the marker is empty")),
             Err(error) => Err(BadBackup::damaged(self.place(), error)),
         }
     }

@@ -102,7 +102,7 @@ pub fn restore<R: Read>(
     };
     if let Err(error) = ended.and_then(|()| fs::remove_file(dir.join(RESTORING))) {
         // The next start, or the next restore, removes it.
-        tracing::warn!(%error, "what is left of the restore can't be removed");
+        tracing::warn!(%error, "cannot remove the temporary files of the restore");
     }
     Ok(restored?)
 }
@@ -131,7 +131,8 @@ fn unpack<R: Read>(
 ) -> Result<Restored, BadBackup> {
     let head = reader.head().clone();
     let position = head.position.map(Position::from);
-    let position = position.ok_or_else(|| BadBackup::damaged("its head", "it has no position"))?;
+    let position = position
+        .ok_or_else(|| BadBackup::damaged("the header", "the state has no log position"))?;
     // 0 is nobody.
     let id = NodeId(rand::random_range(1..=u64::MAX));
     let cluster = ClusterId(rand::random_range(1..=u128::MAX));

@@ -76,7 +76,7 @@ impl<'a> BackupWriter<'a> {
 
     fn close_block(&mut self) -> io::Result<()> {
         let frame = self.compressor.compress(&self.plain)?;
-        let too_large = |_| io::Error::other("a block of a backup is too large");
+        let too_large = |_| io::Error::other("a backup block is too large");
         self.end.blocks += 1;
         let mut piece = mark(Mark::Block(pb::BackupBlock {
             number: self.end.blocks,

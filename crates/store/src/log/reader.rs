@@ -45,7 +45,7 @@ impl LogReader {
             let begins = entries.first().map(codec::index);
             if begins != Some(whole.start) || (complete && entries.len() as u64 != len(&whole)) {
                 return Err(self.damage(format_args!(
-                    "entries {} to {} are not all there",
+                    "some of the entries {} to {} are missing",
                     whole.start,
                     whole.end - 1
                 )));
@@ -99,7 +99,7 @@ impl LogReader {
                 if codec::index(&entry) != index {
                     return Err(io::Error::new(
                         io::ErrorKind::InvalidData,
-                        format!("another entry lies at index {index}"),
+                        format!("unexpected entry at index {index}"),
                     ));
                 }
                 entries.push(entry);
@@ -111,7 +111,7 @@ impl LogReader {
             Ok(Err(error)) => Err(self
                 .shared
                 .failure
-                .because("the raft log can't be read", &error)),
+                .because("cannot read the raft log", &error)),
             Err(error) => Err(io::Error::other(error)),
         }
     }

@@ -56,7 +56,10 @@ pub(super) fn recover(
                 .map_err(|error| damage(format!("entry {index}: {error}")))?;
             let id = codec::log_id(&entry);
             if id.index != index {
-                return Err(damage(format!("entry {} lies at index {index}", id.index)));
+                return Err(damage(format!(
+                    "entry {} is stored at index {index}",
+                    id.index
+                )));
             }
             let virgin = last.is_none() && options.any_start;
             if index != end_of(&last) && !virgin {
@@ -67,7 +70,7 @@ pub(super) fn recover(
             }
             if last.as_ref().is_some_and(|last| *last >= id) {
                 return Err(damage(format!(
-                    "entry {index} is older than the one before"
+                    "entry {index} is older than its predecessor"
                 )));
             }
             if virgin {

@@ -156,7 +156,7 @@ impl LogStore {
     pub fn compact(&self) -> io::Result<()> {
         self.shared.failure.check()?;
         self.shared.engine.reclaim().map_err(|error| {
-            let what = "room of the raft log can't be freed";
+            let what = "cannot reclaim space in the raft log";
             self.shared.failure.because(what, &error)
         })
     }
@@ -184,7 +184,7 @@ impl LogStore {
             let follows = end_of(&last) == id.index && last.as_ref().is_none_or(|last| *last < id);
             if !follows && !free && !planted(Bug::LogHoleAccepted) {
                 return Err(self.shared.failure.stop(format_args!(
-                    "entry {id} was to be appended to a log that ends with {}",
+                    "cannot append entry {id} to a log that ends with {}",
                     last.map_or("nothing".to_owned(), |last| last.to_string()),
                 )));
             }
@@ -204,7 +204,7 @@ fn watch(shared: &Shared, patience: &mut Patience) {
     let outstanding = patience.counts(outstanding, Instant::now());
     if outstanding >= max {
         shared.failure.stop(format_args!(
-            "a write of the raft log has not come back for {} s",
+            "a write to the raft log has not completed within {} s",
             outstanding.as_secs()
         ));
     } else if let Err(error) = shared.engine.health() {
@@ -314,7 +314,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         if !self.shared.gate.may_purge(upto.index) && !planted(Bug::PurgeBeforeDurable) {
             return Err(self.shared.failure.stop(format_args!(
-                "the log was to be purged up to {upto}, which the state on disk does not cover"
+                "cannot purge the log up to {upto}, which the state on disk does not cover"
             )));
         }
         let start = {

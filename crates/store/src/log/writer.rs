@@ -230,9 +230,7 @@ impl Writer {
             match written {
                 Ok(()) => self.acknowledge(ops),
                 Err(error) => {
-                    let error = shared
-                        .failure
-                        .because("the raft log can't be written", &error);
+                    let error = shared.failure.because("cannot write the raft log", &error);
                     shared.give_up(ops, &error.to_string());
                     break;
                 }

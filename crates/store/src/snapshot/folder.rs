@@ -38,7 +38,7 @@ impl SnapshotFolder {
             let whole = match Stored::open(path.clone(), &failure) {
                 Ok(whole) => whole,
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    tracing::warn!(path = %path.display(), %error, "a damaged snapshot is removed");
+                    tracing::warn!(path = %path.display(), %error, "removing a damaged snapshot");
                     None
                 }
                 Err(error) => return Err(error),
@@ -106,7 +106,7 @@ impl SnapshotFolder {
             let item = item?;
             let Ok(name) = item.file_name().into_string() else {
                 return Err(io::Error::other(
-                    "RocksDB made a file without a readable name",
+                    "RocksDB created a file with an invalid name",
                 ));
             };
             if is_scratch(&name) {

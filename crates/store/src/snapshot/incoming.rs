@@ -45,14 +45,14 @@ impl Unfinished {
     pub(super) fn path(&self) -> io::Result<&Path> {
         self.0
             .as_deref()
-            .ok_or_else(|| io::Error::other("the snapshot's folder was given away"))
+            .ok_or_else(|| io::Error::other("the snapshot's directory is no longer available"))
     }
 
     /// It is kept.
     pub(super) fn keep(mut self) -> io::Result<PathBuf> {
         self.0
             .take()
-            .ok_or_else(|| io::Error::other("the snapshot's folder was given away"))
+            .ok_or_else(|| io::Error::other("the snapshot's directory is no longer available"))
     }
 }
 
@@ -62,7 +62,7 @@ impl Drop for Unfinished {
             && let Err(error) = folder::remove_folder(&path)
         {
             // The next start removes it.
-            tracing::warn!(path = %path.display(), %error, "half a snapshot could not be removed");
+            tracing::warn!(path = %path.display(), %error, "cannot remove a partial snapshot");
         }
     }
 }
@@ -113,7 +113,7 @@ impl Incoming {
         if !self.finished {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "a snapshot that was not received to its end",
+                "the snapshot was not received completely",
             ));
         }
         let path = self.folder.path()?;
@@ -139,7 +139,7 @@ impl Incoming {
         let damaged = open.len != promised.len || open.crc != promised.crc32c;
         if damaged && !planted(Bug::SnapshotNotChecked) {
             return Err(codec::invalid(format!(
-                "file {} of the snapshot came damaged: {} bytes with checksum {:08x} instead of {} with {:08x}",
+                "snapshot file {} arrived damaged: {} bytes with checksum {:08x} instead of {} with {:08x}",
                 promised.name, open.len, open.crc, promised.len, promised.crc32c
             )));
         }
@@ -154,13 +154,13 @@ impl SnapshotReceiver for Incoming {
         self.close()?;
         if self.finished || self.files.len() >= FILES_MAX || !is_plain(&file.name) {
             return Err(codec::invalid(format!(
-                "a snapshot with a file {:?}",
+                "invalid file name {:?} in the snapshot",
                 file.name
             )));
         }
         if !self.names.insert(file.name.clone()) {
             return Err(codec::invalid(format!(
-                "a snapshot with {} twice",
+                "the snapshot contains {} twice",
                 file.name
             )));
         }
@@ -175,12 +175,14 @@ impl SnapshotReceiver for Incoming {
 
     fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
         let Some(open) = &mut self.open else {
-            return Err(codec::invalid("bytes of a snapshot that belong to no file"));
+            return Err(codec::invalid(
+                "the snapshot has data that belongs to no file",
+            ));
         };
         let len = open.len + chunk.len() as u64;
         if len > open.promised.len {
             return Err(codec::invalid(format!(
-                "file {} of the snapshot is longer than promised",
+                "snapshot file {} is longer than the manifest states",
                 open.promised.name
             )));
         }

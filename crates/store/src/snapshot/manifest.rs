@@ -34,14 +34,14 @@ impl Manifest {
         };
         let (crc, rest) = raw
             .split_first_chunk::<4>()
-            .ok_or_else(|| codec::invalid("a manifest that is cut off"))?;
+            .ok_or_else(|| codec::invalid("the manifest is truncated"))?;
         if crc32c::crc32c(rest) != u32::from_le_bytes(*crc) {
-            return Err(codec::invalid("a manifest with a wrong checksum"));
+            return Err(codec::invalid("the manifest has an invalid checksum"));
         }
         let manifest = pb::SnapshotManifest::decode(rest).map_err(codec::invalid)?;
         let position = manifest
             .position
-            .ok_or_else(|| codec::invalid("a manifest without a position"))?;
+            .ok_or_else(|| codec::invalid("the manifest has no log position"))?;
         Ok(Some(Self {
             position: position.into(),
             membership: manifest.membership.unwrap_or_default().into(),

@@ -120,7 +120,7 @@ impl Drop for Stored {
             && let Err(error) = fs::remove_dir_all(&self.folder)
         {
             // The next start removes it.
-            tracing::warn!(path = %self.folder.display(), %error, "an old snapshot could not be removed");
+            tracing::warn!(path = %self.folder.display(), %error, "cannot remove an old snapshot");
         }
     }
 }

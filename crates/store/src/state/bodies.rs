@@ -237,24 +237,21 @@ impl KeptBody for OnDisk {
             && self.was_replaced()
         {
             return Err(io::Error::other(format!(
-                "job {} is not of the snapshot that was installed meanwhile",
+                "job {} is not in the snapshot that was installed in the meantime",
                 self.job
             )));
         }
         let body = found.and_then(|body| match body {
             Some(body) if body.len() == self.counted.bytes as usize => Ok(body),
             Some(body) => Err(missing(self.job, format_args!("{} bytes long", body.len()))),
-            None => Err(missing(self.job, format_args!("not there"))),
+            None => Err(missing(self.job, format_args!("missing"))),
         });
         match body {
             Ok(body) => {
                 *self.read.write() = Some(body.clone());
                 Ok(body)
             }
-            Err(error) => Err(self
-                .shared
-                .failure
-                .because("the state can't be read", &error)),
+            Err(error) => Err(self.shared.failure.because("cannot read the state", &error)),
         }
     }
 }

@@ -58,7 +58,7 @@ impl Drop for Remains {
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
             // The next start removes it.
-            tracing::warn!(path = %self.path.display(), %error, "an old state could not be removed");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove an old state");
         }
     }
 }
@@ -74,7 +74,7 @@ impl Generation {
         let is_there = path.join("CURRENT").exists();
         if !is_there && (number > 1 || has_tables(path)?) {
             return Err(codec::invalid(format!(
-                "generation {number} is missing or without its CURRENT"
+                "generation {number} or its CURRENT file is missing"
             )));
         }
         let (mut instance, troubles) = rocks::instance_options();

@@ -40,7 +40,7 @@ pub(crate) fn look_through_and<T>(path: &Path, look: impl FnOnce() -> T) -> io::
 /// `InvalidData` if that is no state or it has no position; else what the disk said.
 pub(crate) fn position_in(path: &Path) -> io::Result<(Position, Membership)> {
     let (applied, membership) = position_of(&open_to_read(path)?)?;
-    let applied = applied.ok_or_else(|| codec::invalid("a state without a position"))?;
+    let applied = applied.ok_or_else(|| codec::invalid("the state has no log position"))?;
     Ok((applied, membership))
 }
 
@@ -96,7 +96,7 @@ pub(super) fn load_of(db: &DB) -> io::Result<Loaded> {
         && digest != machine.digest().to_be_bytes()
     {
         return Err(codec::invalid(format!(
-            "its digest is {:016x}, which is not the one that was written with it",
+            "the state's digest is {:016x}, which differs from the stored digest",
             machine.digest()
         )));
     }

@@ -95,9 +95,7 @@ impl StateMirror {
         }
         let snapshot = snapshots.current().map(|snapshot| snapshot.position());
         if snapshot > applied {
-            return Err(codec::invalid(
-                "the state is older than the snapshot that was made of it",
-            ));
+            return Err(codec::invalid("the state is older than its own snapshot"));
         }
         let index = applied.map(|applied| applied.index);
         if let Some(index) = index {
@@ -341,7 +339,7 @@ impl StateStore for StateMirror {
         let needed = bytes + ROOM_BESIDE_SNAPSHOT.min(space.total / 64);
         (free < needed).then(|| {
             format!(
-                "the disk has {} MiB free, and the cluster's state needs {} MiB beside the old one",
+                "the disk has {} MiB free, but the cluster's state needs {} MiB in addition to the old state",
                 free / MIB,
                 needed.div_ceil(MIB)
             )
@@ -361,7 +359,10 @@ impl StateStore for StateMirror {
         let received: Box<dyn Any + Send> = received;
         async move {
             let incoming = received.downcast::<Incoming>().map_err(|_| {
-                io::Error::new(io::ErrorKind::InvalidInput, "a snapshot of another store")
+                io::Error::new(
+                    io::ErrorKind::InvalidInput,
+                    "the snapshot belongs to another store",
+                )
             })?;
             tokio::task::spawn_blocking(move || shared.install(*incoming, expected, &threads))
                 .await

@@ -31,7 +31,9 @@ impl<'a> Moment<'a> {
     /// Which entry the state is at.
     pub(super) fn position(&self) -> io::Result<Position> {
         let position = self.meta(APPLIED)?;
-        codec::decode_position(&position.ok_or_else(|| codec::invalid("it has no position"))?)
+        codec::decode_position(
+            &position.ok_or_else(|| codec::invalid("the state has no log position"))?,
+        )
     }
 
     /// Its digest; `None` of a state that an older version wrote.
@@ -44,7 +46,7 @@ impl<'a> Moment<'a> {
     /// The row of counters, as it lies there.
     pub(super) fn counters(&self) -> io::Result<Bytes> {
         let counters = self.meta(MACHINE)?;
-        counters.ok_or_else(|| codec::invalid("it has no counters"))
+        counters.ok_or_else(|| codec::invalid("the state has no counters"))
     }
 
     /// All other rows as they lie there, whether this version knows their kind or not; those of jobs

@@ -37,7 +37,7 @@ impl Pointer {
         };
         Self::parse(&text)
             .map(Some)
-            .ok_or_else(|| codec::invalid(format!("CURRENT says {:?}", text.trim())))
+            .ok_or_else(|| codec::invalid(format!("CURRENT has invalid content {:?}", text.trim())))
     }
 
     /// Makes this the state, durably.

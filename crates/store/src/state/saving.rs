@@ -75,18 +75,18 @@ impl StateMirror {
     ) -> io::Result<()> {
         if !self.shared.wait_written(frozen.upto.index, frozen.epoch)? {
             return Err(io::Error::other(
-                "this node has just got its state from the leader: ask again",
+                "this node has just received its state from the leader: try again",
             ));
         }
         let generation = self.shared.generation();
         let moment = generation.moment();
         let damaged = |error: &io::Error| {
-            let what = "the state can't be read";
+            let what = "cannot read the state";
             self.shared.failure.because(what, error)
         };
         let Some(digest) = moment.digest().map_err(|error| damaged(&error))? else {
             return Err(io::Error::other(
-                "an older version wrote this node's state: ask again after the next put",
+                "an older version wrote this node's state: try again after the next put",
             ));
         };
         let (counters, head) =
@@ -107,7 +107,7 @@ impl StateMirror {
             let (row, job, body) = match read {
                 Ok(read) => read,
                 Err(error) => {
-                    backup.give_up(format!("its state can't be read: {error}"));
+                    backup.give_up(format!("its state cannot be read: {error}"));
                     return Err(damaged(&error));
                 }
             };
@@ -128,7 +128,7 @@ fn decode_job(row: &[u8]) -> io::Result<JobRow> {
     match decode_row(row).map_err(codec::invalid)? {
         Row::Job(job) => Ok(job),
         other => Err(codec::invalid(format!(
-            "{:?} lies among the jobs",
+            "unexpected row {:?} among the jobs",
             other.key()
         ))),
     }
@@ -143,7 +143,7 @@ fn head(
 ) -> io::Result<(Bytes, pb::BackupHead)> {
     let counters = moment.counters()?;
     let Row::Meta(meta) = decode_row(&counters).map_err(codec::invalid)? else {
-        return Err(codec::invalid("the row of counters is another one"));
+        return Err(codec::invalid("the counters row has an unexpected type"));
     };
     let written = SystemTime::now().duration_since(UNIX_EPOCH);
     let head = pb::BackupHead {

@@ -85,7 +85,7 @@ impl Shared {
     /// would misread.
     pub(super) fn admit(&self, machine: &Machine) -> io::Result<()> {
         let raised = self.format.admit(machine.feature_level());
-        raised.map_err(|error| self.failure.because("FORMAT can't be raised", &error))
+        raised.map_err(|error| self.failure.because("cannot upgrade FORMAT", &error))
     }
 
     /// The old windows are about to go.
@@ -167,7 +167,7 @@ impl Shared {
         };
         let began = Instant::now();
         if let Err(error) = generation.flush() {
-            return Err(self.failure.because("the state can't be flushed", &error));
+            return Err(self.failure.because("cannot flush the state", &error));
         }
         self.metrics
             .flush_seconds
@@ -283,7 +283,7 @@ impl Shared {
         let built = self
             .snapshots
             .build(&generation)
-            .map_err(|error| self.failure.because("no snapshot can be made", &error))?;
+            .map_err(|error| self.failure.because("cannot create a snapshot", &error))?;
         // An install that comes after this look waits for the building and then replaces it.
         if self.line.lock().epoch != epoch {
             drop((built, building));
@@ -292,7 +292,7 @@ impl Shared {
         let snapshot = self
             .snapshots
             .adopt(built)
-            .map_err(|error| self.failure.because("no snapshot can be kept", &error))?;
+            .map_err(|error| self.failure.because("cannot store the snapshot", &error))?;
         // The checkpoint flushed the state once more, with the windows that were written since the flush above.
         self.durable_up_to(snapshot.position().index);
         self.metrics.snapshots.inc();
@@ -334,7 +334,7 @@ impl Shared {
         drop(line);
         match self.snapshots.current() {
             Some(snapshot) => Ok(snapshot),
-            None => Err(io::Error::other("an installed snapshot is not kept")),
+            None => Err(io::Error::other("cannot retain the installed snapshot")),
         }
     }
 
@@ -349,7 +349,7 @@ impl Shared {
         let complete = incoming.complete()?;
         if complete.position() != expected {
             return Err(codec::invalid(format!(
-                "the snapshot is of entry {}, not {expected}",
+                "the snapshot is at entry {}, expected {expected}",
                 complete.position()
             )));
         }
@@ -374,7 +374,7 @@ impl Shared {
         self.replace(complete, &pointer, generation, front, threads)
             .map_err(|error| {
                 self.failure
-                    .stop(format_args!("no snapshot can be installed: {error}"))
+                    .stop(format_args!("cannot install the snapshot: {error}"))
             })?;
         if !self.folder.parent().is_some_and(Quarantine::is_set) {
             old.retire();

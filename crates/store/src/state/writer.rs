@@ -92,7 +92,7 @@ fn write_windows(work: &Work) {
             .write(&window)
             .and_then(|()| work.generation.health());
         if let Err(error) = written {
-            shared.failure.because("the state can't be written", &error);
+            shared.failure.because("cannot write the state", &error);
             return;
         }
         shared

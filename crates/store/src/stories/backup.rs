@@ -149,7 +149,7 @@ fn a_damaged_or_cut_backup_is_refused_wherever_that_is() {
         let mut flipped = backup.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let error = read(&flipped).expect_err("a flipped bit").to_string();
-        let says_where = error.contains("its head") || error.contains("block") || bit < 32;
+        let says_where = error.contains("the header") || error.contains("block") || bit < 32;
         assert!(says_where, "bit {bit}: {error}");
     }
     for length in 0..backup.len() {
@@ -180,7 +180,7 @@ fn a_restore_that_fails_leaves_the_folder_as_it_was() {
     }
     restored(&there, &backup).unwrap();
     let error = restored(&there, &backup).unwrap_err().to_string();
-    assert!(error.contains("holds a node already"), "{error}");
+    assert!(error.contains("already contains a node"), "{error}");
 }
 
 /// A newer version's jobs must not become an empty cluster of this one's.

@@ -283,7 +283,7 @@ async fn a_leader_that_cannot_read_its_log_stops_and_another_feeds_the_laggard()
         cluster.start(laggard, image).await;
         let node = &cluster.nodes[&leader];
         let has_stopped = eventually("stop of the leader", || match &node.folder.failures()[..] {
-            [one] if one.contains("can't be read") => Ok(true),
+            [one] if one.contains("cannot read") => Ok(true),
             // On a busy machine another one may lead by now: then nobody asks this disk.
             [] if node.consensus.role().borrow().leads().is_none() => Ok(false),
             other => Err(format!("{other:?}")),

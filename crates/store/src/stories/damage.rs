@@ -280,7 +280,7 @@ fn a_state_with_an_old_table_in_it_is_refused() {
     let opened = image.open();
     assert!(opened.state.load().is_err());
     assert!(
-        image.failures()[0].contains("its digest is"),
+        image.failures()[0].contains("state's digest is"),
         "{:?}",
         image.failures()
     );

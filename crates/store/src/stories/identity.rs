@@ -66,7 +66,7 @@ fn a_folder_of_a_newer_format_is_refused_with_what_to_do() {
     std::fs::write(folder.path().join("FORMAT"), "trellis 5\n").unwrap();
     let refused = folder.try_open().err().unwrap().to_string();
     assert!(
-        refused.contains("format 5") && refused.contains("start the newer Trellis"),
+        refused.contains("format 5") && refused.contains("use the newer version"),
         "{refused}"
     );
 }
@@ -78,7 +78,7 @@ fn a_folder_of_an_older_format_is_refused_with_what_to_do() {
     std::fs::write(folder.path().join("FORMAT"), "trellis 1\n").unwrap();
     let refused = folder.try_open().err().unwrap().to_string();
     assert!(
-        refused.contains("format 1") && refused.contains("give this node an empty folder"),
+        refused.contains("format 1") && refused.contains("give this node an empty directory"),
         "{refused}"
     );
 }

@@ -64,5 +64,5 @@ fn a_state_of_a_newer_level_is_refused_by_that_name_and_not_as_damage() {
 
     drop((snapshot, newer));
     let refused = here.try_open().err().unwrap().to_string();
-    assert!(refused.contains("start the newer Trellis"), "{refused}");
+    assert!(refused.contains("use the newer version"), "{refused}");
 }

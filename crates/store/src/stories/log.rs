@@ -116,7 +116,7 @@ async fn an_append_with_a_hole_is_refused_and_stops_the_node() {
     assert!(refused.is_err());
     assert_eq!(folder.failures().len(), 1, "{:?}", folder.failures());
     assert!(
-        folder.failures()[0].contains("T1-N0000000000000007.4 was to be appended"),
+        folder.failures()[0].contains("cannot append entry T1-N0000000000000007.4"),
         "{:?}",
         folder.failures()
     );
@@ -314,7 +314,7 @@ async fn a_write_that_does_not_come_back_is_a_failed_write() {
         .unwrap();
     eventually(|| opened.log.write_outstanding(), Option::is_some);
     let failures = eventually(|| folder.failures(), |failures| !failures.is_empty());
-    assert!(failures[0].contains("has not come back"), "{failures:?}");
+    assert!(failures[0].contains("has not completed"), "{failures:?}");
     disk.hang(false);
 }
 

@@ -108,7 +108,7 @@ fn a_log_that_ends_before_the_state_is_refused() {
     match image.try_open() {
         Err(OpenError::LogDamaged { detail, .. }) => {
             assert!(
-                detail.contains("although the state has seen entry 6"),
+                detail.contains("but the state has applied entry 6"),
                 "{detail}"
             );
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Action, Done, Head, Parts, Unsayable, Word};
 
-const CUT: &str = "the frame is cut short";
+const CUT: &str = "the frame is truncated";
 
 /// Takes a part with its length off the front.
 fn part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
@@ -20,7 +20,7 @@ pub(super) fn read(frame: &[u8]) -> Result<Parts, &'static str> {
     };
     let action = Action::of_code(*code);
     let id = part(&mut rest).ok_or(CUT)?;
-    let id = std::str::from_utf8(id).map_err(|_| "the requestid is no UTF-8 text")?;
+    let id = std::str::from_utf8(id).map_err(|_| "the requestid is not valid UTF-8")?;
     let mut parts = Parts {
         action: action.map_or(Word::Code(*code), Word::Known),
         id: id.to_owned(),
@@ -34,14 +34,14 @@ pub(super) fn read(frame: &[u8]) -> Result<Parts, &'static str> {
 
 fn read_on(parts: &mut Parts, action: Option<Action>, mut rest: &[u8]) -> Result<(), &'static str> {
     let queue = part(&mut rest).ok_or(CUT)?;
-    let queue = std::str::from_utf8(queue).map_err(|_| "the queue's name is no UTF-8 text")?;
+    let queue = std::str::from_utf8(queue).map_err(|_| "the queue name is not valid UTF-8")?;
     queue.clone_into(&mut parts.queue);
     if action.is_some_and(Action::pushes) {
         parts.body = Bytes::copy_from_slice(part(&mut rest).ok_or(CUT)?);
     }
     match rest {
         [] => Ok(()),
-        _ => Err("there are bytes behind the end of the request"),
+        _ => Err("unexpected bytes after the end of the request"),
     }
 }
 

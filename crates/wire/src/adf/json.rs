@@ -6,20 +6,20 @@ use super::{Action, Done, Head, Parts, Unsayable, Word};
 
 pub(super) fn read(frame: &[u8]) -> Result<Parts, &'static str> {
     let Ok(Value::Object(mut members)) = serde_json::from_slice(frame) else {
-        return Err("this is no JSON object in UTF-8");
+        return Err("expected a JSON object in UTF-8");
     };
     let mut text = |name: &str| match members.remove(name) {
         Some(Value::String(text)) => Some(text),
         _ => None,
     };
-    let id = text("requestid").ok_or("there is no requestid, a text")?;
+    let id = text("requestid").ok_or("requestid is missing or not a string")?;
     let word = text("action").unwrap_or_default();
     let action = Action::parse(&word);
     let queue = text("queue");
     let body = text("body").filter(|_| action.is_some_and(Action::pushes));
     let wrong = match (&queue, &body) {
-        (None, _) => Some("there is no queue, a text"),
-        (_, None) if action.is_some_and(Action::pushes) => Some("there is no body, a text"),
+        (None, _) => Some("queue is missing or not a string"),
+        (_, None) if action.is_some_and(Action::pushes) => Some("body is missing or not a string"),
         _ => None,
     };
     Ok(Parts {

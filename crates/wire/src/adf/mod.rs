@@ -139,13 +139,13 @@ impl fmt::Display for Unsayable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoText => f.write_str(
-                "the body is no UTF-8 text, and JSON has no other: pull it in the binary form",
+                "the body is not valid UTF-8 and cannot be sent as JSON: pull it in the binary format",
             ),
             Self::TooLong(bytes) => {
                 let most = Encoding::Binary.body_bytes_max();
                 write!(
                     f,
-                    "the body has {bytes} bytes, and the binary form has room for {most}: pull it as JSON"
+                    "the body has {bytes} bytes, but the binary format is limited to {most}: pull it as JSON"
                 )
             }
         }
@@ -272,8 +272,8 @@ impl Parts {
     fn sound(&self, encoding: Encoding) -> Result<(Action, TubeName), String> {
         let action = match &self.action {
             Word::Known(action) => *action,
-            Word::Code(code) => return Err(format!("there is no action {code}")),
-            Word::Text(word) => return Err(format!("there is no action {word:?}")),
+            Word::Code(code) => return Err(format!("unknown action {code}")),
+            Word::Text(word) => return Err(format!("unknown action {word:?}")),
         };
         if let Some(wrong) = &self.wrong {
             return Err(wrong.clone());
@@ -284,14 +284,14 @@ impl Parts {
         };
         if !(1..=most).contains(&length) {
             return Err(format!(
-                "the requestid has {length} {unit}; allowed are 1 to {most}"
+                "the requestid has {length} {unit}; expected 1 to {most}"
             ));
         }
         let queue = TubeName::parse(self.queue.as_bytes())
-            .map_err(|error| format!("the queue's name is not allowed: {error}"))?;
+            .map_err(|error| format!("invalid queue name: {error}"))?;
         let (bytes, most) = (self.body.len(), encoding.body_bytes_max());
         if bytes > most {
-            return Err(format!("the body has {bytes} bytes; allowed are {most}"));
+            return Err(format!("the body has {bytes} bytes; the limit is {most}"));
         }
         Ok((action, queue))
     }

@@ -88,14 +88,14 @@ pub enum Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Version(version) => write!(f, "version {version}; 5 and 7 can be read"),
+            Self::Version(version) => write!(f, "unsupported version {version}; expected 5 or 7"),
             Self::BigEndian => f.write_str("written on a big-endian machine"),
             Self::ThirtyTwoBits => f.write_str("written on a 32-bit machine"),
-            Self::Name => f.write_str("no tube has such a name"),
-            Self::Header => f.write_str("no job has such a header"),
-            Self::TooLong(bytes) => write!(f, "a body of {bytes} bytes"),
-            Self::Body => f.write_str("the body doesn't end where it should"),
-            Self::Cut => f.write_str("the file ends there"),
+            Self::Name => f.write_str("invalid tube name"),
+            Self::Header => f.write_str("invalid job header"),
+            Self::TooLong(bytes) => write!(f, "invalid body size of {bytes} bytes"),
+            Self::Body => f.write_str("the body does not end at its stated length"),
+            Self::Cut => f.write_str("unexpected end of file"),
             Self::Gap => f.write_str("zeros between records"),
         }
     }

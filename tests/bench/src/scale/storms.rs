@@ -100,7 +100,7 @@ pub(super) fn storms(ground: &Ground) -> anyhow::Result<Vec<Verdict>> {
                 let said = asked
                     .join()
                     .map_err(|_| anyhow::anyhow!("a thread died that asked for a snapshot"))??;
-                ensure!(said.contains("is written"), "a snapshot: {said}");
+                ensure!(said.contains("wrote a snapshot"), "a snapshot: {said}");
             }
             Ok(begun.elapsed())
         })

@@ -47,7 +47,7 @@ pub(super) struct World {
 }
 
 /// Words that never stand in the reason why a process stops, whatever was done to its disk.
-const NEVER: [&str; 2] = ["panic", "a bug"];
+const NEVER: [&str; 2] = ["panic", "internal error"];
 
 impl World {
     pub(super) fn new(

@@ -73,7 +73,7 @@ pub type RemoteWorker = (mpsc::Sender<WorkerSays>, BoxStream<'static, WorkerHear
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     /// No node of the group is reachable and serving. The request was not executed.
-    #[error("no node of that group answers")]
+    #[error("no node of that group responds")]
     Unreached,
     /// The group runs a version that does not accept forwarded requests. The request was not executed.
     #[error("the nodes of that group run an older version")]
@@ -212,11 +212,11 @@ async fn send_request(
     let response = async {
         let mut rest = client.pass(request).await?.into_inner();
         let head = rest.message().await?;
-        let head = head.ok_or_else(|| Status::data_loss("an answer without a beginning"))?;
+        let head = head.ok_or_else(|| Status::data_loss("the response has no header"))?;
         Ok(ForwardedResponse { head, rest })
     };
     let answered = timeout(RESPONSE_TIMEOUT, response).await;
-    answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+    answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")))
 }
 
 pub(crate) fn client(
@@ -316,7 +316,7 @@ fn api(state: &SharedState) -> Result<&Arc<dyn PeerApi>, Status> {
     let core = state.core.get();
     let is_open = core.is_some_and(|core| core.origin().is_some());
     let api = state.forwarding.api.get().filter(|_| is_open);
-    api.ok_or_else(|| Status::unavailable("this node serves nobody now"))
+    api.ok_or_else(|| Status::unavailable("this node is not serving requests"))
 }
 
 /// Serves a worker that is connected to a node of another group.
@@ -326,9 +326,11 @@ pub(super) async fn serve_worker(
 ) -> Result<BoxStream<'static, Result<WorkerHears, Status>>, Status> {
     let api = api(state)?;
     let first = timeout(WORKER_OPEN_TIMEOUT, from_worker.message()).await;
-    let first = first.map_err(|_| Status::deadline_exceeded("nobody says who works"))?;
+    let first = first
+        .map_err(|_| Status::deadline_exceeded("the worker stream did not identify its caller"))?;
     let caller = first?.and_then(|first| first.caller);
-    let caller = caller.ok_or_else(|| Status::invalid_argument("nobody says who works"))?;
+    let caller = caller
+        .ok_or_else(|| Status::invalid_argument("the worker stream did not identify its caller"))?;
     let from_worker = from_worker.take_while(|frame| ready(frame.is_ok()));
     let from_worker = from_worker.filter_map(|frame| ready(frame.ok())).boxed();
     let (sender, to_worker) = mpsc::channel(TO_WORKER_FRAMES);

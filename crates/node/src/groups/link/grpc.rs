@@ -42,7 +42,7 @@ impl LinkService {
         match known || is_new() {
             true => Ok(()),
             false => Err(Status::failed_precondition(
-                "this node shares no tubes with the cluster of the caller",
+                "this node is not sharded with the calling cluster",
             )),
         }
     }

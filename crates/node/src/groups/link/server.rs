@@ -46,7 +46,7 @@ pub(crate) fn serve(
     mut ups: Streaming<pb::LinkUps>,
 ) -> Result<BoxStream<'static, Result<pb::LinkDowns, Status>>, Status> {
     if !matches!(core.0.with_origin(|origin| origin.phase()), Phase::Open(_)) {
-        return Err(Status::unavailable("this node does not serve clients now"));
+        return Err(Status::unavailable("this node is not serving clients"));
     }
     let (events, queued) = mpsc::unbounded_channel();
     let mut sessions = Sessions {

@@ -114,7 +114,7 @@ fn the_dead_id_is_replaced_only_once_its_origin_is_over() {
     let cluster_view = three()
         .seeing(3, |member_view| member_view.present = false)
         .with_learner(9, "n3");
-    rests_because(&cluster_view, "origin of node 0000000000000003 to expire");
+    rests_because(&cluster_view, "sessions of node 0000000000000003 to expire");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_learner_first_catches_up() {
     let away = three()
         .with_learner(4, "n4")
         .seeing(4, |member_view| member_view.present = false);
-    rests_because(&away, "not present");
+    rests_because(&away, "is unreachable");
     assert_eq!(
         next_step(&three().with_learner(4, "n4")),
         ChangeStep::Promote(NodeId(4))

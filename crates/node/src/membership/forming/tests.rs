@@ -149,7 +149,7 @@ fn nobody_but_the_smallest_initialises() {
 fn one_that_finds_others_bound_to_an_id_nobody_serves_says_so() {
     let why = waits(node("n1").step(&round(None, vec![blank("n2", Some(X))])));
     assert!(
-        why.contains("n2 is bound to cluster") && why.contains("nobody serves"),
+        why.contains("n2 is bound to cluster") && why.contains("is not running"),
         "{why}"
     );
 }

@@ -98,7 +98,7 @@ fn one_that_hears_a_leader_sends_the_node_to_that_leader() {
         leader: Some(NodeId(3)),
         ..answer(2)
     };
-    waits_for(&verdict(&own, [hears.clone()]), "heard by n2");
+    waits_for(&verdict(&own, [hears.clone()]), "in contact with n2");
     let leader = HelloAnswer {
         leads: true,
         leader: Some(NodeId(3)),
@@ -122,7 +122,10 @@ fn a_majority_without_a_leader_outweighs_one_that_still_hears_the_dead_one() {
         leader: Some(NodeId(5)),
         ..five(2)
     };
-    waits_for(&verdict(&own, [hears.clone(), five(3)]), "heard by n2");
+    waits_for(
+        &verdict(&own, [hears.clone(), five(3)]),
+        "in contact with n2",
+    );
     assert_eq!(
         verdict(&own, [hears, five(3), five(4)]),
         HelloVerdict::Go(Go::NobodyLeads)
@@ -208,7 +211,7 @@ fn an_older_copy_of_the_folder_stops_whoever_notices_and_whatever_gives_it_away(
                 let text = stop.to_string();
                 assert!(text.contains(what) && text.contains("n2"), "{text}");
                 assert!(
-                    text.contains("empty data folder"),
+                    text.contains("empty data directory"),
                     "it says what to do: {text}"
                 );
             }
@@ -282,5 +285,5 @@ fn a_leader_that_does_not_know_the_node_is_waited_for() {
         leader: Some(NodeId(3)),
         ..answer(3)
     };
-    waits_for(&verdict(&own, [leader]), "does not count this node");
+    waits_for(&verdict(&own, [leader]), "does not list this node");
 }

@@ -142,13 +142,15 @@ impl Machine {
         let mut dead_letters = Vec::new();
         let at_level_3 = self.at_level_3();
         for (id, row) in queues {
-            let tube = self
-                .tubes
-                .get_mut(id)
-                .ok_or_else(|| BadImage(format!("there is a policy of tube {}, gone", id.0)))?;
+            let tube = self.tubes.get_mut(id).ok_or_else(|| {
+                BadImage(format!(
+                    "there is a policy for tube {}, which does not exist",
+                    id.0
+                ))
+            })?;
             let mut managed = Managed::new(row.queue);
             managed.shares_turn = at_level_3 && managed.queue.policy.per_key.fair;
-            let missing = || BadImage(format!("the queue {} does not count", tube.name));
+            let missing = || BadImage(format!("the queue {} has no counters", tube.name));
             managed.counters = counters.remove(&id).ok_or_else(missing)?.counters;
             for span in Span::ALL {
                 let row = history.remove(&(id, span)).ok_or_else(missing)?;
@@ -164,7 +166,7 @@ impl Machine {
             self.counts.queues = self.counts.queues.saturating_add(1);
         }
         ensure(counters.is_empty() && history.is_empty(), || {
-            "something counts that is no queue".to_owned()
+            "there are counters for a tube that is not a queue".to_owned()
         })?;
         for name in dead_letters {
             let managed = self
@@ -183,9 +185,9 @@ impl Machine {
         for (id, tube, key) in lanes {
             let managed = self
                 .managed_mut(tube)
-                .ok_or_else(|| BadImage(format!("the key {key:?} is of no queue")))?;
+                .ok_or_else(|| BadImage(format!("the key {key:?} does not belong to a queue")))?;
             ensure(managed.keys.insert(key.clone(), id).is_none(), || {
-                format!("the key {key:?} has two lanes")
+                format!("the key {key:?} has two message groups")
             })?;
         }
         Ok(())
@@ -200,7 +202,7 @@ impl Machine {
             ensure(
                 tube.is_some_and(|tube| self.managed(tube).is_some())
                     && (attributes.lane.is_none() || lane.map(|lane| lane.tube) == tube),
-                || format!("there is something special about job {id}, which is in no such queue"),
+                || format!("job {id} has message metadata but is not in a matching queue"),
             )?;
         }
         self.changed_lanes.clear();
@@ -252,14 +254,19 @@ impl Machine {
             .fold(0, u64::saturating_add);
             ensure(came == gone, || {
                 format!(
-                    "of the {came} messages that came into {} {gone} are accounted for",
+                    "{came} messages entered {}, but {gone} are accounted for",
                     tube.name
                 )
             })?;
             let bucket = managed.counters.bucket;
             ensure(
                 bucket.empty_until == Timestamp(0) || managed.queue.policy.rate.is_some(),
-                || format!("the queue {} waits for tokens without a rate", tube.name),
+                || {
+                    format!(
+                        "the queue {} waits for rate-limit tokens but has no rate limit",
+                        tube.name
+                    )
+                },
             )?;
         }
         Ok(())

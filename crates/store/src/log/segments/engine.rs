@@ -91,7 +91,7 @@ impl Segments {
         if is_torn {
             tracing::warn!(
                 group = last + 1,
-                "a crash left the last write unfinished; it was not acknowledged and is dropped"
+                "discarding an incomplete last write left by a crash; it was never acknowledged"
             );
         }
         let file = match live.last() {
@@ -238,7 +238,7 @@ impl Segments {
                 }
                 Some((_, Found::Put { index, .. })) => {
                     return Err(codec::invalid(format!(
-                        "frame {index} lies in {} in the place of frame {next}",
+                        "found frame {index} in {} where frame {next} was expected",
                         run.segment.name()
                     )));
                 }

@@ -52,7 +52,7 @@ impl Extent {
                     self.first = index;
                 } else if index != end {
                     return Err(io::Error::other(format!(
-                        "frame {index} was to be written behind {}",
+                        "cannot write frame {index} after {}",
                         end - 1
                     )));
                 }
@@ -73,7 +73,7 @@ impl Extent {
                     Ok(Change::Truncated)
                 } else {
                     Err(io::Error::other(format!(
-                        "{start} to {upto} were to be removed from within {first} to {end}"
+                        "cannot remove {start} to {upto} from the middle of {first} to {end}"
                     )))
                 }
             }
@@ -120,7 +120,7 @@ impl Index {
         let mut extent = self.extent;
         for line in lines {
             if !line.fits() {
-                return Err(io::Error::other("something of more than 4 GiB"));
+                return Err(io::Error::other("a record exceeds 4 GiB"));
             }
             extent.change(line)?;
         }

@@ -180,7 +180,7 @@ pub(super) fn judge(scanned: Vec<Scanned>) -> io::Result<Chain> {
                 break;
             }
             return Err(codec::invalid(format!(
-                "{} begins with group {}, and group {wanted} is nowhere",
+                "{} begins with group {}, and group {wanted} is missing",
                 segment.name(),
                 whole.first
             )));
@@ -222,7 +222,7 @@ fn check_pieces(
         for piece in it.pieces.iter().filter(|piece| piece.group > last) {
             if piece.group != last + 1 || place.is_none() || piece.begin != place {
                 return Err(codec::invalid(format!(
-                    "{} has a part of group {}, but what is before it ends with group {last}",
+                    "{} contains part of group {}, but the preceding data ends with group {last}",
                     it.segment.name(),
                     piece.group
                 )));
@@ -235,7 +235,7 @@ fn check_pieces(
 
 fn damage(segment: &Segment, sector: u32) -> io::Error {
     codec::invalid(format!(
-        "{} is damaged in the 512 bytes from {}",
+        "{} is damaged in the 512-byte sector at offset {}",
         segment.name(),
         u64::from(sector) * SECTOR as u64
     ))

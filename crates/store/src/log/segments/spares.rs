@@ -246,7 +246,7 @@ impl Shared {
                 for segment in unused {
                     if let Err(error) = fs::remove_file(&segment.path) {
                         // The next start takes it for a spare.
-                        tracing::warn!(%error, name = segment.name(), "a file of the log stays");
+                        tracing::warn!(%error, name = segment.name(), "cannot remove a log file");
                     }
                 }
                 state = self.state.lock();

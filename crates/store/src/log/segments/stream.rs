@@ -264,7 +264,7 @@ impl<'a> Stream<'a> {
 
     fn damage(&self) -> io::Error {
         codec::invalid(format!(
-            "{} is damaged in the 512 bytes from {}",
+            "{} is damaged in the 512-byte sector at offset {}",
             self.segment.name(),
             u64::from(self.sector) * SECTOR as u64
         ))

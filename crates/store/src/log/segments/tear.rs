@@ -26,7 +26,7 @@ pub(crate) fn tear(dir: &Path, written: &[bool]) -> io::Result<()> {
         .into_iter()
         .chain(chain.spare.iter().map(|segment| (segment, 0)))
         .find(|(segment, begin)| segment.sectors - begin >= count);
-    let (segment, begin) = place.ok_or_else(|| io::Error::other("no room for so many sectors"))?;
+    let (segment, begin) = place.ok_or_else(|| io::Error::other("too many sectors"))?;
     let file = File::options().write(true).open(&segment.path)?;
     for (index, _) in (0..).zip(written).filter(|(_, written)| **written) {
         let head = Head {
