@@ -7,7 +7,8 @@ use trellis_queue::managed;
 use utoipa::ToSchema;
 
 use crate::{
-    fields::{LeaseId, integer},
+    fields::{LeaseId, optional_integer},
+    lenient::{objects, or_default, text},
     messages::Message,
 };
 
@@ -18,7 +19,7 @@ pub struct Pull {
     /// Maximum number of messages. Default: 1.
     #[serde(
         default,
-        deserialize_with = "integer",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 100)]
@@ -27,7 +28,7 @@ pub struct Pull {
     /// `processing_timeout_s`.
     #[serde(
         default,
-        deserialize_with = "integer",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 43_200)]
@@ -35,7 +36,7 @@ pub struct Pull {
     /// Seconds to wait for the first message (long polling). Default: 0.
     #[serde(
         default,
-        deserialize_with = "integer",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u32, required = false, maximum = 60)]
@@ -62,23 +63,23 @@ pub struct PulledMessages {
 #[serde(deny_unknown_fields)]
 pub struct Settle {
     /// Acknowledge: delete the messages.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     #[schema(max_items = 100, required = false, inline)]
     pub ack: Vec<Lease>,
     /// Report failures: the messages are retried, or become dead letters.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "objects")]
     #[schema(max_items = 100, required = false)]
     pub fail: Vec<Fail>,
     /// Return the messages without counting a failure.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "objects")]
     #[schema(max_items = 100, required = false)]
     pub release: Vec<Release>,
     /// Extend the leases.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "objects")]
     #[schema(max_items = 100, required = false)]
     pub extend: Vec<Extend>,
     /// Reject: the messages become dead letters without further retries.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "objects")]
     #[schema(max_items = 100, required = false)]
     pub dead: Vec<Reject>,
 }
@@ -98,13 +99,14 @@ pub struct Fail {
     /// The minimum retry delay in seconds. The queue's backoff may be longer.
     #[serde(
         default,
-        deserialize_with = "integer",
+        alias = "delay_seconds",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u32, required = false, maximum = 604_800)]
     pub delay_s: Option<u32>,
     /// The error. The first 200 bytes are stored.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "text")]
     pub error: String,
 }
 
@@ -118,7 +120,8 @@ pub struct Release {
     /// Seconds before the message becomes ready again.
     #[serde(
         default,
-        deserialize_with = "integer",
+        alias = "delay_seconds",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u32, required = false, maximum = 604_800)]
@@ -135,7 +138,7 @@ pub struct Extend {
     /// The new timeout in seconds from now. Default: the original length of the lease.
     #[serde(
         default,
-        deserialize_with = "integer",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 43_200)]
@@ -150,7 +153,7 @@ pub struct Reject {
     #[schema(inline)]
     pub lease_id: Lease,
     /// The error. The first 200 bytes are stored.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "text")]
     pub error: String,
 }
 

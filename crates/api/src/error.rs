@@ -67,6 +67,7 @@ pub enum Code {
     NotPull,
     TooLarge,
     BatchTooLarge,
+    UnsupportedEncoding,
     Contradiction,
     DeadLetterLoop,
     AddressRefused,
@@ -106,6 +107,10 @@ impl Code {
             Self::NotPull => (StatusCode::CONFLICT, "Queue has another type of consumer"),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Content too large"),
             Self::BatchTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Batch too large"),
+            Self::UnsupportedEncoding => (
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "Unsupported content encoding",
+            ),
             Self::Contradiction => (
                 StatusCode::UNPROCESSABLE_ENTITY,
                 "Conflicting or missing fields",

@@ -9,15 +9,28 @@ use serde::{
 use serde_path_to_error::Segment;
 use trellis_types::{JobId, TubeName};
 
-use crate::error::{Code, Problem};
+use crate::{
+    error::{Code, Problem},
+    lenient::Object,
+};
 
-/// Parses a request body or frame. The error names the invalid field.
+/// Parses the object in a request body or frame. The error names the invalid field.
 pub fn parse_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(json).map_err(|error| {
-        // Tracking the path allocates for each key, so only invalid requests pay for it.
-        match serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    let parsed = serde_json::from_slice(json).map(|Object(object)| object);
+    parsed.map_err(|error| {
+        if matches!(
             json,
-        )) {
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, b'{', ..] | [b'{', 0, ..]
+        ) {
+            return Problem::new(
+                Code::Malformed,
+                "the request is encoded as UTF-16; JSON must be UTF-8",
+            );
+        }
+        // Tracking the path allocates for each key, so only invalid requests pay for it.
+        let mut tracked = serde_json::Deserializer::from_slice(json);
+        match serde_path_to_error::deserialize::<_, Object<T>>(&mut tracked) {
             Err(error) => invalid_field(&error),
             Ok(_) => Problem::new(Code::Malformed, error.to_string()),
         }
@@ -28,6 +41,7 @@ pub fn parse_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
 /// for a single message and a batch.
 pub(crate) fn invalid_field(error: &serde_path_to_error::Error<impl fmt::Display>) -> Problem {
     let message = error.inner().to_string();
+    // Released clients get only the field's own name for these two.
     if (message.starts_with("unknown field") || message.starts_with("missing field"))
         && let Some(field) = message.split('`').nth(1)
     {
@@ -141,6 +155,13 @@ pub(crate) fn integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<N>, D::Error> {
     Integer::deserialize(value).map(|Integer(number)| Some(number))
+}
+
+/// As [`integer`], where `null` means that the field is omitted.
+pub(crate) fn optional_integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
+    value: D,
+) -> Result<Option<N>, D::Error> {
+    nullable_integer(value).map(Option::flatten)
 }
 
 /// As [`integer`], where `null` means unlimited.

@@ -10,6 +10,7 @@ pub mod delivery;
 mod error;
 pub mod fields;
 pub mod import;
+mod lenient;
 pub mod messages;
 mod openapi;
 mod operation;

@@ -1,12 +1,14 @@
-//! Parameters and responses that appear only in the OpenAPI document.
+//! The parts of the OpenAPI document that do not follow from the request and response types.
 
 #![expect(dead_code, reason = "these types are never constructed")]
 
+use serde_json::{Value, json};
 use utoipa::{IntoParams, IntoResponses};
 
 use crate::{
     error::ProblemBody,
     messages::{DeathReason, MessageState},
+    operation::Route,
 };
 
 #[derive(IntoParams)]
@@ -64,13 +66,19 @@ pub(crate) struct IdempotencyKey {
 #[response(status = "default", content_type = "application/problem+json")]
 pub(crate) struct Failure(ProblemBody);
 
-/// Describes [`crate::search::MessageQuery`].
+/// Describes the state in [`crate::search::MessageQuery`].
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct MessageParams {
+pub(crate) struct StateParam {
     /// The state of the messages. Default: `ready`.
     #[param(value_type = MessageState, required = false, inline)]
     state: MessageState,
+}
+
+/// Describes the rest of [`crate::search::MessageQuery`].
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct MessageParams {
     /// Only messages with this key.
     #[param(required = false)]
     key: String,
@@ -86,4 +94,59 @@ pub(crate) struct MessageParams {
     /// Maximum number of results. Default: 100.
     #[param(required = false, minimum = 1, maximum = 100)]
     limit: u32,
+}
+
+/// Adds what utoipa cannot derive, and rewrites what client generators misread.
+pub(crate) fn complete<'a>(mut document: Value, routes: impl Iterator<Item = &'a Route>) -> Value {
+    document["components"]["securitySchemes"] = json!({"bearer": {"type": "http", "scheme": "bearer", "description": "A token from `trellis token create`"}});
+    // The empty alternative stands for a port that requires no token.
+    document["security"] = json!([{"bearer": []}, {}]);
+    for route in routes {
+        let operation = &mut document["paths"][route.path][route.method.as_str().to_lowercase()];
+        if route.is_conditional
+            && let Some(Value::Array(parameters)) = operation.get_mut("parameters")
+        {
+            parameters.extend(conditions());
+        }
+        // An optional body may be omitted. Generators fail on the alternative `null` that utoipa adds.
+        if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
+            && let Some(Value::Array(alternatives)) = schema.get("oneOf")
+            && let Some(object) = alternatives.iter().find(|it| it.get("$ref").is_some())
+        {
+            *schema = object.clone();
+        }
+    }
+    widen_integers(&mut document);
+    document
+}
+
+fn conditions() -> [Value; 2] {
+    [
+        json!({
+            "name": "If-Match", "in": "header", "required": false,
+            "description": "The `ETag` that the resource must have, or `*` if it must exist.",
+            "schema": {"type": "string", "pattern": r#"^(\*|"[0-9]{1,18}")$"#},
+        }),
+        json!({
+            "name": "If-None-Match", "in": "header", "required": false,
+            "description": "`*` if the resource must not exist.",
+            "schema": {"type": "string", "pattern": r"^\*$"},
+        }),
+    ]
+}
+
+/// utoipa describes `u32` as `int32`, which cannot hold the upper half of its range.
+fn widen_integers(value: &mut Value) {
+    let fits = value
+        .get("maximum")
+        .and_then(Value::as_f64)
+        .is_some_and(|max| max <= f64::from(i32::MAX));
+    if value.get("format").is_some_and(|format| format == "int32") && !fits {
+        value["format"] = "int64".into();
+    }
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(widen_integers),
+        Value::Array(items) => items.iter_mut().for_each(widen_integers),
+        _ => {}
+    }
 }

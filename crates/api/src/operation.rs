@@ -163,10 +163,12 @@ impl<O: Operation> Request<O> {
 
     /// Parses a request that matched this route.
     pub fn decode(raw: &RawRequest, params: &Params<'_>) -> Result<Self, Problem> {
-        let json: &[u8] = match raw.body.trim_ascii() {
-            _ if !has_body::<O>() => b"null",
-            b"" | b"null" => b"{}",
-            json => json,
+        let body = || match raw.body.trim_ascii() {
+            _ if !has_body::<O>() => {
+                serde_json::from_value(serde_json::Value::Null).map_err(|_| Problem::unexpected())
+            }
+            b"" | b"null" => parse_json(b"{}"),
+            json => parse_json(json),
         };
         Ok(Self {
             path: O::Path::decode(params)?,
@@ -175,7 +177,7 @@ impl<O: Operation> Request<O> {
                 false => Precondition::None,
             },
             query: O::Query::decode(raw.query())?,
-            body: parse_json(json)?,
+            body: body()?,
             idempotency_key: raw.headers.get(IDEMPOTENCY_KEY).cloned(),
         })
     }

@@ -15,7 +15,8 @@ use crate::{
     import::ImportedMessages,
     messages::{BodyFormat, InFlight, InFlightQuery, Message, Messages},
     openapi::{
-        Failure, IdempotencyKey, MessageParams, MessagePath, QueuePath, SchedulePath, TokenPath,
+        Failure, IdempotencyKey, MessageParams, MessagePath, QueuePath, SchedulePath, StateParam,
+        TokenPath, complete,
     },
     operation::{Operation, Placement, Route, Scope},
     queues::{DeleteQuery, Pause, Preview, ProposedChange, Queue, QueueQuery, Queues},
@@ -244,7 +245,7 @@ routes! {
     /// Also lists the jobs of a plain tube. `label.NAME=VALUE` filters by label.
     ListMessages(TubeName, MessageQuery, ()) -> Messages {
         get "/v1/queues/{queue}/messages", Read on Queue at QueueOwner;
-        list_messages(tag = "messages", params(QueuePath, MessageParams, BodyFormat))
+        list_messages(tag = "messages", params(QueuePath, StateParam, MessageParams, BodyFormat))
         200 (body = Messages)
     }
 
@@ -260,7 +261,7 @@ routes! {
     /// Includes its buried messages and its messages in the dead-letter queue.
     ListDeadLetters(TubeName, DeadLetterQuery, ()) -> Messages {
         get "/v1/queues/{queue}/dead-letters", Read on Queue at QueueOwner;
-        list_dead_letters(tag = "messages", params(QueuePath, BodyFormat))
+        list_dead_letters(tag = "messages", params(QueuePath, MessageParams, BodyFormat))
         200 (body = Messages)
     }
 
@@ -448,8 +449,11 @@ routes! {
 }
 
 /// The OpenAPI document.
-pub fn openapi() -> utoipa::openapi::OpenApi {
-    Document::openapi()
+pub fn openapi() -> serde_json::Value {
+    complete(
+        serde_json::json!(Document::openapi()),
+        ROUTES.iter().map(|(_, route)| route),
+    )
 }
 
 /// Finds the route of a request.

@@ -14,7 +14,8 @@ use utoipa::{
 
 use crate::{
     error::{Code, Problem},
-    fields::{integer, present},
+    fields::{optional_integer, present},
+    lenient::{optional_object, optional_objects, or_default},
     messages::MessageState,
 };
 
@@ -25,7 +26,7 @@ pub struct NewMessages {
     /// A batch of messages. Excludes all other fields.
     #[serde(
         default,
-        deserialize_with = "present",
+        deserialize_with = "optional_objects",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = Vec<NewMessage>, required = false, min_items = 1, max_items = 100)]
@@ -39,17 +40,14 @@ pub struct NewMessages {
     #[schema(value_type = Value, required = false)]
     pub body: Option<Box<RawValue>>,
     /// See `NewMessage`.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, format = Byte)]
     pub body_base64: Option<String>,
     /// See `NewMessage`.
     #[serde(
         default,
-        deserialize_with = "integer",
+        alias = "delay_seconds",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u32, required = false, maximum = 604_800)]
@@ -57,23 +55,19 @@ pub struct NewMessages {
     /// See `NewMessage`.
     #[serde(
         default,
-        deserialize_with = "integer",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u64, required = false, maximum = 4_294_967_295_i64)]
     pub priority: Option<u32>,
     /// See `NewMessage`.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, min_length = 1, max_length = 128)]
     pub key: Option<String>,
     /// See `NewMessage`.
     #[serde(
         default,
-        deserialize_with = "present",
+        deserialize_with = "optional_object",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(schema_with = labels, required = false)]
@@ -81,17 +75,13 @@ pub struct NewMessages {
     /// See `NewMessage`.
     #[serde(
         default,
-        deserialize_with = "present",
+        deserialize_with = "optional_object",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = Dedup, required = false)]
     pub dedup: Option<Dedup>,
     /// See `NewMessage`.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, min_length = 1, max_length = 255)]
     pub dedup_id: Option<String>,
 }
@@ -109,17 +99,14 @@ pub struct NewMessage {
     #[schema(value_type = Value, required = false)]
     pub body: Option<Box<RawValue>>,
     /// Instead of `body`: arbitrary bytes, in base64.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, format = Byte)]
     pub body_base64: Option<String>,
     /// Seconds before the message becomes ready.
     #[serde(
         default,
-        deserialize_with = "integer",
+        alias = "delay_seconds",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u32, required = false, maximum = 604_800)]
@@ -127,23 +114,19 @@ pub struct NewMessage {
     /// Lower values are delivered first. Default: 1024.
     #[serde(
         default,
-        deserialize_with = "integer",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u64, required = false, maximum = 4_294_967_295_i64)]
     pub priority: Option<u32>,
     /// The message group, for FIFO ordering, concurrency limits and fairness (see `per_key`).
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, min_length = 1, max_length = 128)]
     pub key: Option<String>,
     /// Labels for filtering.
     #[serde(
         default,
-        deserialize_with = "present",
+        deserialize_with = "optional_object",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(schema_with = labels, required = false)]
@@ -151,17 +134,13 @@ pub struct NewMessage {
     /// Deduplication settings: a later message with the same ID is ignored.
     #[serde(
         default,
-        deserialize_with = "present",
+        deserialize_with = "optional_object",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = Dedup, required = false)]
     pub dedup: Option<Dedup>,
     /// Shorthand for `dedup` with this `id`.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, min_length = 1, max_length = 255)]
     pub dedup_id: Option<String>,
 }
@@ -174,12 +153,12 @@ pub struct Dedup {
     #[schema(min_length = 1, max_length = 255)]
     pub id: String,
     /// How long duplicates are ignored.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     pub mode: DedupMode,
     /// The length of the window in seconds, for the mode `window`. Default: 600.
     #[serde(
         default,
-        deserialize_with = "integer",
+        deserialize_with = "optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 86_400)]
@@ -245,7 +224,7 @@ pub enum SendStatus {
 pub(crate) fn labels() -> Schema {
     let value = ObjectBuilder::new()
         .schema_type(Type::String)
-        .max_length(Some(64));
+        .max_length(Some(512));
     ObjectBuilder::new()
         .schema_type(SchemaType::new(Type::Object))
         .description(Some(
@@ -288,7 +267,8 @@ impl NewMessages {
                 dedup_id,
             }]);
         };
-        let is_batch_only = body.is_none()
+        // Generated clients write `null` for the body that they do not use.
+        let is_batch_only = body.is_none_or(|body| body.get() == "null")
             && body_base64.is_none()
             && delay_s.or(priority).is_none()
             && key.or(dedup_id).is_none()

@@ -44,7 +44,7 @@ pub struct NewToken {
     pub name: String,
     /// Permissions: `read`, `produce`, `consume` or `admin`, on all queues, on one (`read:emails`) or on a prefix
     /// (`read:mail-*`).
-    #[schema(min_items = 1, max_items = 100)]
+    #[schema(min_items = 1)]
     pub rights: Vec<String>,
     /// Days until the token expires. Default: never.
     #[serde(

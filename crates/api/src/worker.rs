@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     delivery::Settled,
     error::Problem,
-    fields::{integer, present},
+    fields::optional_integer,
+    lenient::{optional_text, or_default},
     messages::{Encoding, Message},
 };
 
@@ -14,31 +15,35 @@ use crate::{
 #[serde(deny_unknown_fields)]
 pub struct WorkerFrame {
     /// The queue to subscribe to.
-    #[serde(default, deserialize_with = "present")]
+    #[serde(default)]
     pub queue: Option<String>,
     /// Maximum number of messages per batch.
-    #[serde(default, deserialize_with = "integer")]
+    #[serde(default, deserialize_with = "optional_integer")]
     pub max_batch_size: Option<u32>,
     /// How long to wait for a batch to fill.
-    #[serde(default, deserialize_with = "integer")]
+    #[serde(default, deserialize_with = "optional_integer")]
     pub max_batch_wait_ms: Option<u32>,
     /// How bodies are returned.
     #[serde(default)]
     pub encoding: Option<Encoding>,
     /// The batch to settle.
-    #[serde(default, deserialize_with = "integer")]
+    #[serde(default, deserialize_with = "optional_integer")]
     pub batch: Option<u64>,
     /// Leases that succeeded despite `error`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     pub ack: Vec<String>,
     /// Leases that failed.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     pub retry: Vec<String>,
     /// Fails all leases that are not in `ack`.
-    #[serde(default, deserialize_with = "present")]
+    #[serde(default, deserialize_with = "optional_text")]
     pub error: Option<String>,
     /// The minimum retry delay.
-    #[serde(default, deserialize_with = "integer")]
+    #[serde(
+        default,
+        alias = "delay_seconds",
+        deserialize_with = "optional_integer"
+    )]
     pub delay_s: Option<u32>,
 }
 

@@ -13,7 +13,7 @@ use trellis_types::TubeName;
 
 #[test]
 fn the_openapi_document_has_every_route() {
-    let described = serde_json::to_value(openapi()).expect("JSON");
+    let described = openapi();
     let paths = described["paths"].as_object().expect("paths");
     let described: BTreeSet<(String, String)> = paths
         .iter()
@@ -32,7 +32,7 @@ fn the_openapi_document_has_every_route() {
 #[test]
 fn every_error_code_is_documented() {
     let text = include_str!("../../../docs/errors/api.md");
-    let described = serde_json::to_value(openapi()).expect("JSON");
+    let described = openapi();
     let codes = described["components"]["schemas"]["Code"]["enum"]
         .as_array()
         .expect("codes");
@@ -114,7 +114,7 @@ fn every_mutating_route_takes_an_idempotency_key_or_is_a_documented_exception() 
     let (keyed, exceptions) = include_str!("../../../docs/ordering.md")
         .split_once("ignore the key:")
         .expect("two tables");
-    let document = json!(openapi());
+    let document = openapi();
     for (_, route) in ROUTES.iter().filter(|(_, route)| !route.method.is_safe()) {
         let operation = &document["paths"][route.path][route.method.as_str().to_lowercase()];
         let id = format!("`{}`", operation["operationId"].as_str().expect("an ID"));
@@ -127,4 +127,24 @@ fn every_mutating_route_takes_an_idempotency_key_or_is_a_documented_exception() 
             "{id} in docs/ordering.md"
         );
     }
+}
+
+#[test]
+fn the_description_has_what_generated_clients_need() {
+    let document = openapi();
+    assert_eq!(
+        document["components"]["securitySchemes"]["bearer"]["scheme"],
+        "bearer"
+    );
+    let parameters =
+        |path: &str, method: &str| document["paths"][path][method]["parameters"].to_string();
+    assert!(parameters("/v1/queues/{queue}/dead-letters", "get").contains("cursor"));
+    assert!(parameters("/v1/queues/{queue}", "patch").contains("If-Match"));
+    let pull = &document["paths"]["/v1/queues/{queue}/pull"]["post"]["requestBody"];
+    assert!(
+        pull["content"]["application/json"]["schema"]["$ref"].is_string(),
+        "{pull}"
+    );
+    let message = &document["components"]["schemas"]["Message"];
+    assert_eq!(message["properties"]["priority"]["format"], "int64");
 }

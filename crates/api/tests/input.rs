@@ -1,0 +1,71 @@
+//! Requests as programs in other languages write them.
+
+use serde_json::json;
+use trellis_api::{
+    delivery::{Pull, Settle},
+    fields::parse_json,
+    send::NewMessages,
+    worker::WorkerFrame,
+};
+
+fn messages(json: &[u8]) -> serde_json::Value {
+    let parsed = parse_json::<NewMessages>(json).and_then(NewMessages::into_messages);
+    parsed.map_or_else(
+        |problem| problem.detail().into(),
+        |messages| json!(messages),
+    )
+}
+
+#[test]
+fn null_and_an_empty_array_stand_for_an_omitted_field() {
+    let send = br#"{"body": null, "delay_s": null, "key": null, "dedup": null, "labels": [], "messages": null}"#;
+    assert_eq!(messages(send), json!([{"body": null, "labels": {}}]));
+    let batch = br#"{"body": null, "messages": [{"body": 1}]}"#;
+    assert_eq!(messages(batch), json!([{"body": 1}]));
+    let settle: Settle = parse_json(br#"{"ack": ["1.1"], "fail": null}"#).expect("a settlement");
+    assert_eq!((settle.ack.len(), settle.fail.len()), (1, 0));
+    assert_eq!(parse_json::<Pull>(b"[]").expect("a pull").max, None);
+    let frame: WorkerFrame =
+        parse_json(br#"{"batch": 1, "retry": null, "error": null}"#).expect("a frame");
+    assert_eq!(frame.error, None);
+}
+
+#[test]
+fn an_array_is_not_read_field_by_field() {
+    for json in [
+        &br#"{"messages": [["resize", null, 600]]}"#[..],
+        br#"[null, "resize"]"#,
+    ] {
+        assert!(
+            messages(json).to_string().contains("expected an object"),
+            "{}",
+            messages(json)
+        );
+    }
+}
+
+#[test]
+fn delay_seconds_is_an_alias() {
+    let sent = messages(br#"{"body": 1, "delay_seconds": 30}"#);
+    assert_eq!(sent, json!([{"body": 1, "delay_s": 30}]));
+}
+
+#[test]
+fn a_byte_order_mark_is_skipped_and_utf_16_is_named() {
+    assert_eq!(
+        messages("\u{feff}{\"body\": 1}".as_bytes()),
+        json!([{"body": 1}])
+    );
+    let utf16: Vec<u8> = "\u{feff}{}"
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
+    assert!(messages(&utf16).to_string().contains("UTF-16"));
+}
+
+#[test]
+fn half_a_surrogate_pair_in_an_error_is_replaced() {
+    let json = br#"{"fail": [{"lease_id": "1.1", "error": "bad name \ud83d"}]}"#;
+    let settle: Settle = parse_json(json).expect("a settlement");
+    assert!(settle.fail[0].error.starts_with("bad name \u{fffd}"));
+}
