@@ -2,7 +2,6 @@ use std::{future::Future, sync::Arc};
 
 use tokio::sync::watch;
 use trellis_node::{Call, DoorState, Node, Refused, ReplySink, Session};
-use trellis_types::limits;
 
 /// What the door needs of a node. [`Node`] is one; a script in the tests is another.
 pub trait Backing: Clone + Send + Sync + 'static {
@@ -77,8 +76,6 @@ impl Talk for Session {
     async fn wait_room(&self, bytes: usize) {
         // Only a look at the bound, nothing is set aside: a client that announces much and sends
         // nothing must not keep anybody else waiting. What has arrived is in the door's budget.
-        // A body that needs all the room would wait for ever beside small ones: half of it will do.
-        let bytes = bytes.min(limits::NODE_PENDING_BYTES_MAX / 2);
         drop(Session::admit_body(self, bytes).await);
     }
 

@@ -9,6 +9,7 @@ mod api;
 mod browser;
 mod dashboard;
 mod listener;
+mod stream;
 mod websocket;
 
 pub use adf::AdfSettings;
@@ -17,7 +18,4 @@ pub use admin::{
     port::AdminPort,
     view::{Actions, BackupChunks, Backups, View},
 };
-pub use api::{
-    port::{ApiPort, ApiSettings},
-    streams::serve_api_streams,
-};
+pub use api::{port::ApiPort, settings::ApiSettings, streams::serve_api_streams};

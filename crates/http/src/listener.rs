@@ -1,47 +1,48 @@
-//! The listener of all HTTP ports: allow-list, connection limit, TLS and timeouts.
+//! The listener of all HTTP ports: allow-list, connection limit, TLS, and the limits on request heads.
 
 use std::{
     io,
     net::SocketAddr,
-    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    task::{Context, Poll},
     time::Duration,
 };
 
-use axum::{
-    extract::connect_info::Connected,
-    serve::{IncomingStream, Listener},
+use axum::{Router, extract::ConnectInfo};
+use hyper::{
+    Request,
+    body::Incoming,
+    server::conn::http1,
+    service::{Service as _, service_fn},
+};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
 };
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, Sleep, sleep, sleep_until},
+    sync::Semaphore,
+    time::sleep,
 };
 use trellis_service::{AccessControl, SEND_TIMEOUT};
 use trellis_tls::{ServerStream, ServerTls};
 
-/// Longer than any request waits.
-pub(crate) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
+use crate::stream::Stream;
+
+/// How long a connection may take to send the next request head, including the time that it is idle.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
+/// The same on a reserve connection.
+const RESERVE_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size of a request head, and of a connection's buffer. nginx allows as much by default.
+const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// Idle time, interval and number of TCP keepalive probes. A dead client is detected after 30 s.
 const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(15), Duration::from_secs(5), 3);
 /// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-
-/// When a connection is closed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Timeout {
-    /// After this long without traffic. Streaming connections are exempt.
-    Idle(Duration),
-    /// This long after it was accepted, so that open connections cannot lock out health probes. A streaming connection
-    /// stays open while its client keeps reading.
-    Lifetime(Duration),
-}
 
 /// The certificates of a port, and whether it refuses plaintext.
 #[derive(Clone, Debug)]
@@ -50,70 +51,100 @@ pub(crate) struct Tls {
     pub(crate) required: bool,
 }
 
-/// Accepts connections up to a limit, and closes any beyond it.
-pub(crate) struct HttpListener {
+/// The connection of a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    pub(crate) address: SocketAddr,
+    /// It exceeds the port's limit, and serves only one short request.
+    pub(crate) is_reserve: bool,
+    is_upgrading: Arc<AtomicBool>,
+}
+
+impl Connection {
+    /// A connection from within this process.
+    pub(crate) fn local() -> Self {
+        Self {
+            address: SocketAddr::from(([127, 0, 0, 1], 0)),
+            is_reserve: false,
+            is_upgrading: Arc::default(),
+        }
+    }
+
+    /// Announces that the next response accepts a WebSocket.
+    pub(crate) fn start_upgrade(&self) {
+        self.is_upgrading.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Serves a port for as long as the process runs. Beyond `connections_max`, a reserve of connections takes one short
+/// request each, so that open connections cannot lock out probes and producers. Further clients wait in the backlog.
+pub(crate) async fn serve(
     listener: TcpListener,
-    slots: Arc<Semaphore>,
+    connections_max: usize,
     access: AccessControl,
     tls: Option<Tls>,
-    timeout: Timeout,
+    routes: Router,
+) -> io::Result<()> {
+    let regular = Arc::new(Semaphore::new(connections_max));
+    let reserve = Arc::new(Semaphore::new((connections_max / 8).max(16)));
+    loop {
+        let Ok((socket, address)) = listener.accept().await else {
+            sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+        // Configuring fails if the client has already disconnected.
+        if !access.admits(address) || configure(&socket).is_err() {
+            continue;
+        }
+        let (slot, is_reserve) = match Arc::clone(&regular).try_acquire_owned() {
+            Ok(slot) => (slot, false),
+            Err(_) => tokio::select! {
+                biased;
+                slot = Arc::clone(&regular).acquire_owned() => (slot.map_err(io::Error::other)?, false),
+                slot = Arc::clone(&reserve).acquire_owned() => (slot.map_err(io::Error::other)?, true),
+            },
+        };
+        let socket = match tls.clone() {
+            Some(tls) => ServerStream::secured(socket, tls.server, tls.required),
+            None => ServerStream::plain(socket),
+        };
+        let connection = Connection {
+            address,
+            is_reserve,
+            is_upgrading: Arc::default(),
+        };
+        let stream = Stream::new(socket, Arc::clone(&connection.is_upgrading), slot);
+        tokio::spawn(serve_connection(stream, connection, routes.clone()));
+    }
 }
 
-impl HttpListener {
-    pub(crate) fn new(
-        listener: TcpListener,
-        connections_max: usize,
-        access: AccessControl,
-        tls: Option<Tls>,
-        timeout: Timeout,
-    ) -> Self {
-        Self {
-            listener,
-            slots: Arc::new(Semaphore::new(connections_max)),
-            access,
-            tls,
-            timeout,
-        }
-    }
-}
-
-impl Listener for HttpListener {
-    type Io = Stream;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Stream, SocketAddr) {
-        loop {
-            let Ok((socket, address)) = self.listener.accept().await else {
-                sleep(ACCEPT_RETRY).await;
-                continue;
-            };
-            // Configuring fails if the client has already disconnected.
-            if !self.access.admits(address) || configure(&socket).is_err() {
-                continue;
-            }
-            let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
-                continue;
-            };
-            let (Timeout::Idle(limit) | Timeout::Lifetime(limit)) = self.timeout;
-            let deadline = Instant::now() + limit;
-            let stream = Stream {
-                inner: match self.tls.clone() {
-                    Some(tls) => ServerStream::secured(socket, tls.server, tls.required),
-                    None => ServerStream::plain(socket),
-                },
-                timeout: self.timeout,
-                deadline,
-                timer: Box::pin(sleep_until(deadline)),
-                is_streaming: Arc::default(),
-                _slot: slot,
-            };
-            return (stream, address);
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
+/// Serves the requests of one connection.
+pub(crate) async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    connection: Connection,
+    routes: Router,
+) {
+    let mut server = http1::Builder::new();
+    server
+        .timer(TokioTimer::new())
+        .header_read_timeout(match connection.is_reserve {
+            true => RESERVE_HEAD_TIMEOUT,
+            false => HEAD_TIMEOUT,
+        })
+        .keep_alive(!connection.is_reserve)
+        .max_buf_size(HEAD_BYTES_MAX)
+        // Otherwise hyper copies each response into a buffer that the connection keeps, outside of any budget.
+        .writev(true);
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request
+            .extensions_mut()
+            .insert(ConnectInfo(connection.clone()));
+        routes.call(request)
+    });
+    let serving = server.serve_connection(TokioIo::new(stream), service);
+    // An error ends only this connection, and is the client's.
+    let _ = serving.with_upgrades().await;
 }
 
 fn configure(stream: &TcpStream) -> io::Result<()> {
@@ -124,119 +155,17 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
         .with_retries(probes);
     let socket = SockRef::from(stream);
     socket.set_tcp_keepalive(&probes)?;
+    // Also ends the connection of a client that stops reading.
     socket.set_tcp_user_timeout(Some(SEND_TIMEOUT))?;
     // Responses are small, and a client waits for each.
     stream.set_nodelay(true)
 }
 
-/// The connection of a request.
-#[derive(Clone, Debug)]
-pub(crate) struct Connection {
-    pub(crate) address: SocketAddr,
-    is_streaming: Arc<AtomicBool>,
-}
-
-impl Connection {
-    /// A connection from within this process.
-    pub(crate) fn local() -> Self {
-        Self {
-            address: SocketAddr::from(([127, 0, 0, 1], 0)),
-            is_streaming: Arc::default(),
-        }
-    }
-
-    /// Marks a WebSocket or a download of unlimited length. See [`Timeout`].
-    pub(crate) fn start_streaming(&self) {
-        self.is_streaming.store(true, Ordering::Relaxed);
-    }
-}
-
-impl Connected<IncomingStream<'_, HttpListener>> for Connection {
-    fn connect_info(stream: IncomingStream<'_, HttpListener>) -> Self {
-        Self {
-            address: *stream.remote_addr(),
-            is_streaming: Arc::clone(&stream.io().is_streaming),
-        }
-    }
-}
-
-/// An accepted connection, which enforces its [`Timeout`].
-pub(crate) struct Stream {
-    inner: ServerStream,
-    timeout: Timeout,
-    deadline: Instant,
-    /// May fire before `deadline`, because resetting it on every read and write would be expensive.
-    timer: Pin<Box<Sleep>>,
-    is_streaming: Arc<AtomicBool>,
-    _slot: OwnedSemaphorePermit,
-}
-
-impl Stream {
-    /// Applies the timeout to the result of a read or write.
-    fn track<T>(
-        &mut self,
-        cx: &mut Context<'_>,
-        result: Poll<io::Result<T>>,
-        is_write: bool,
-    ) -> Poll<io::Result<T>> {
-        let is_streaming = self.is_streaming.load(Ordering::Relaxed);
-        match self.timeout {
-            Timeout::Idle(limit) if is_streaming || result.is_ready() => {
-                self.deadline = Instant::now() + limit;
-                return result;
-            }
-            Timeout::Lifetime(_) if is_streaming && is_write && result.is_ready() => {
-                self.deadline = Instant::now() + SEND_TIMEOUT;
-                self.timer.as_mut().reset(self.deadline);
-            }
-            _ => {}
-        }
-        while self.timer.as_mut().poll(cx).is_ready() {
-            if self.deadline <= Instant::now() {
-                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-            }
-            self.timer.as_mut().reset(self.deadline);
-        }
-        result
-    }
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let result = Pin::new(&mut self.inner).poll_read(cx, buffer);
-        self.track(cx, result, false)
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let result = Pin::new(&mut self.inner).poll_write(cx, bytes);
-        self.track(cx, result, true)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(cx)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use axum::{Router, routing::get};
+    use axum::routing::get;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
-        net::TcpStream,
         time::timeout,
     };
 
@@ -244,47 +173,56 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    async fn request(stream: &mut TcpStream) -> String {
-        let request = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+    async fn port(connections_max: usize) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("bound");
+        let routes = Router::new().route("/", get(|| async { "hello" }));
+        tokio::spawn(serve(
+            listener,
+            connections_max,
+            AccessControl::default(),
+            None,
+            routes,
+        ));
+        address
+    }
+
+    /// Sends the whole request before it reads, and reads until the server closes.
+    async fn exchange(address: SocketAddr, request: &[u8]) -> String {
+        let mut stream = TcpStream::connect(address).await.expect("it listens");
+        stream.write_all(request).await.expect("no reset");
         let mut text = String::new();
-        // A connection beyond the limit may be reset during the write.
-        if stream.write_all(request).await.is_ok() {
-            let read = timeout(PATIENCE, stream.read_to_string(&mut text)).await;
-            drop(read.expect("an end in time"));
-        }
+        let read = timeout(PATIENCE, stream.read_to_string(&mut text)).await;
+        read.expect("an end in time").expect("no reset");
         text
     }
 
     #[tokio::test]
-    async fn idle_connections_block_others_only_for_their_lifetime() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("bound");
-        let listener = HttpListener::new(
-            listener,
-            2,
-            AccessControl::default(),
-            None,
-            Timeout::Lifetime(Duration::from_millis(300)),
-        );
-        let routes = Router::new().route("/", get(|| async { "hello" }));
-        tokio::spawn(async move { axum::serve(listener, routes).await });
-
+    async fn idle_connections_do_not_lock_out_a_short_request() {
+        let address = port(2).await;
         let mut idle = Vec::new();
-        for _ in 0..2 {
+        for _ in 0..20 {
             idle.push(TcpStream::connect(address).await.expect("it listens"));
         }
-        let mut third = TcpStream::connect(address).await.expect("it listens");
-        assert_eq!(request(&mut third).await, "", "one too many is closed");
+        let response = exchange(address, b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        assert!(response.ends_with("hello"), "{response}");
+    }
 
-        let answered = timeout(PATIENCE, async {
-            loop {
-                let mut later = TcpStream::connect(address).await.expect("it listens");
-                let response = request(&mut later).await;
-                if response.ends_with("hello") {
-                    return;
-                }
-            }
-        });
-        answered.await.expect("the silent ones have to go");
+    #[tokio::test]
+    async fn a_head_beyond_the_limit_is_refused() {
+        let head = format!(
+            "GET / HTTP/1.1\r\ncookie: {}",
+            "x".repeat(2 * HEAD_BYTES_MAX)
+        );
+        let response = exchange(port(2).await, head.as_bytes()).await;
+        assert!(response.starts_with("HTTP/1.1 431"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn a_refusal_reaches_a_client_that_is_still_sending() {
+        let mut request = b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 8000000\r\n\r\n".to_vec();
+        request.resize(request.len() + 8_000_000, b' ');
+        let response = exchange(port(2).await, &request).await;
+        assert!(response.starts_with("HTTP/1.1 405"), "{response}");
     }
 }

@@ -1,22 +1,23 @@
 //! WebSocket handling shared by workers and Adf clients.
 
-use std::time::Duration;
+use std::{error::Error as _, time::Duration};
 
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use tokio::time::timeout;
 use trellis_service::SEND_TIMEOUT;
+use trellis_types::limits;
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of the read and write buffers.
 const BUFFER: usize = 16 * 1024;
 
 /// Limits the memory of a connection.
-pub(crate) fn with_limits(upgrade: WebSocketUpgrade, frame_bytes_max: usize) -> WebSocketUpgrade {
+pub(crate) fn with_limits(upgrade: WebSocketUpgrade) -> WebSocketUpgrade {
     upgrade
         .read_buffer_size(BUFFER)
         .write_buffer_size(BUFFER)
-        .max_frame_size(frame_bytes_max)
-        .max_message_size(frame_bytes_max)
+        .max_frame_size(limits::API_REQUEST_BYTES_MAX)
+        .max_message_size(limits::API_REQUEST_BYTES_MAX)
 }
 
 /// Sends a message. Returns false if the connection has failed.
@@ -36,6 +37,21 @@ pub(crate) fn going_away() -> CloseFrame {
     CloseFrame {
         code: close_code::AWAY,
         reason: "this node is not serving requests: connect to another node".into(),
+    }
+}
+
+/// Tells the client why its frame could not be read.
+pub(crate) fn unreadable(error: &axum::Error) -> CloseFrame {
+    match error.source().and_then(|source| source.downcast_ref()) {
+        Some(tungstenite::Error::Capacity(_)) => CloseFrame {
+            code: close_code::SIZE,
+            reason: format!(
+                "a frame can have at most {} bytes",
+                limits::API_REQUEST_BYTES_MAX
+            )
+            .into(),
+        },
+        _ => protocol_error("invalid WebSocket frame"),
     }
 }
 

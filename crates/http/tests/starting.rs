@@ -148,7 +148,7 @@ fn before_there_is_a_node_no_token_is_called_unknown() {
     let port = ApiPort::bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let address = port.address().expect("bound");
     let settings = ApiSettings {
-        connections_max: 10,
+        capacity: Default::default(),
         access: AccessControl::new(AllowList::default(), TokenPolicy::All, None),
         push: Arc::default(),
         hosts: Vec::new(),

@@ -10,8 +10,9 @@ use trellis_types::limits;
 /// and not yet applied. One item is admitted when it is empty, however large.
 ///
 /// Source: design 11.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Budget {
+    max: usize,
     used: AtomicUsize,
     freed: Notify,
 }
@@ -24,11 +25,27 @@ pub struct Admitted {
     bytes: usize,
 }
 
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new(limits::NODE_PENDING_BYTES_MAX)
+    }
+}
+
 impl Budget {
-    const MAX: usize = limits::NODE_PENDING_BYTES_MAX;
+    pub(crate) fn new(max: usize) -> Self {
+        Self {
+            max,
+            used: AtomicUsize::new(0),
+            freed: Notify::new(),
+        }
+    }
+
+    pub(crate) fn max(&self) -> usize {
+        self.max
+    }
 
     pub(crate) fn has_room(&self) -> bool {
-        self.used.load(Ordering::Relaxed) < Self::MAX
+        self.used.load(Ordering::Relaxed) < self.max
     }
 
     /// Takes without asking: what is submitted is counted, not refused.
@@ -63,7 +80,7 @@ impl Budget {
             let fits = self
                 .used
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
-                    (used == 0 || used.saturating_add(bytes) <= Self::MAX)
+                    (used == 0 || used.saturating_add(bytes) <= self.max)
                         .then(|| used.saturating_add(bytes))
                 });
             if fits.is_ok() {
@@ -93,7 +110,7 @@ mod tests {
     async fn a_body_larger_than_the_bound_is_read_when_nothing_else_is() {
         let budget = Arc::new(Budget::default());
         let small = budget.clone().admit(1).await;
-        let mut huge = Box::pin(budget.clone().admit(Budget::MAX * 2));
+        let mut huge = Box::pin(budget.clone().admit(budget.max() * 2));
         let waits = tokio::time::timeout(Duration::from_millis(20), &mut huge).await;
         assert!(waits.is_err(), "something else is being read");
         drop(small);

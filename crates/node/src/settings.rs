@@ -19,6 +19,8 @@ pub struct NodeSettings {
     pub body_bytes_max: u32,
     /// Client connections of this node.
     pub connections_max: usize,
+    /// Bytes that clients have submitted and that are not applied yet.
+    pub pending_bytes_max: usize,
     /// The largest step of cluster time at a cold start of the whole cluster (design 4).
     pub max_downtime: Duration,
     /// How long `stats` waits for the other nodes' counters.
@@ -46,6 +48,7 @@ impl Default for NodeSettings {
             reads: Reads::Linearizable,
             body_bytes_max: limits::BODY_BYTES_DEFAULT,
             connections_max: limits::CONNECTIONS_MAX_DEFAULT,
+            pending_bytes_max: limits::NODE_PENDING_BYTES_MAX,
             max_downtime: Duration::from_secs(30 * 24 * 3600),
             census_timeout: Duration::from_secs(1),
             election_timeout_max: Duration::from_millis(900),

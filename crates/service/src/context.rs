@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use http::{StatusCode, header};
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::sync::OwnedSemaphorePermit;
 use trellis_api::{RawRequest, RawResponse, Route, json_response};
 use trellis_types::GroupId;
 
 use crate::{
-    auth::access::Caller,
-    local::{LocalQueues, with_permit},
-    routing::fan_out::query_other_groups,
+    auth::access::Caller, budget::Permit, local::LocalQueues, routing::fan_out::query_other_groups,
 };
 
 /// An authorized request.
@@ -55,7 +52,7 @@ impl Context<'_> {
 pub(crate) struct Reply<T> {
     body: T,
     version: Option<u64>,
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Permit>,
 }
 
 impl<T> From<T> for Reply<T> {
@@ -75,7 +72,7 @@ impl<T: Serialize> Reply<T> {
     }
 
     /// Counts the response against the memory budget until it is sent.
-    pub(crate) fn with_permit(self, permit: OwnedSemaphorePermit) -> Self {
+    pub(crate) fn with_permit(self, permit: Permit) -> Self {
         Self {
             permit: Some(permit),
             ..self
@@ -96,7 +93,7 @@ impl<T: Serialize> Reply<T> {
             response.headers_mut().insert(header::ETAG, tag);
         }
         match self.permit {
-            Some(permit) => response.map(|body| with_permit(body, permit)),
+            Some(permit) => response.map(|body| permit.attach(body)),
             None => response,
         }
     }

@@ -1,31 +1,64 @@
 //! Idempotency keys. The hashes are replicated state, so their inputs must not change.
 
-use http::HeaderMap;
 use trellis_api::{IDEMPOTENCY_KEY, Problem, RawRequest};
 use trellis_queue::managed;
 use trellis_tls::sha256;
 use trellis_types::limits;
 
-/// Identifies a request by its `Idempotency-Key`. A retry must have the same `content`.
+use crate::context::Context;
+
+/// Identifies a request by its caller and `Idempotency-Key`. A retry must have the same `content`.
 pub(crate) fn request_id(
-    headers: &HeaderMap,
+    cx: &Context<'_>,
     kind: &str,
     content: &[u8],
 ) -> Result<Option<managed::Request>, Problem> {
-    let Some(key) = headers.get(IDEMPOTENCY_KEY) else {
+    let Some(header) = cx.raw.headers.get(IDEMPOTENCY_KEY) else {
         return Ok(None);
     };
-    let key = key.as_bytes();
-    let max = limits::IDEMPOTENCY_KEY_BYTES_MAX;
-    if !(1..=max).contains(&key.len()) || !key.iter().all(u8::is_ascii_graphic) {
-        let detail =
-            format!("the key must have 1 to {max} printable ASCII characters and no spaces");
-        return Err(Problem::malformed("Idempotency-Key", detail));
-    }
+    let key = parse_key(header.as_bytes()).ok_or_else(|| {
+        let max = limits::IDEMPOTENCY_KEY_BYTES_MAX;
+        let detail = format!(
+            "the key must have 1 to {max} printable ASCII characters, and quotes if it has spaces"
+        );
+        Problem::malformed("Idempotency-Key", detail)
+    })?;
+    let scoped = cx
+        .caller
+        .identity()
+        .map(|caller| hash(kind, &[caller.as_bytes(), &key].join(&0)));
     Ok(Some(managed::Request {
-        hash: hash(kind, key),
+        hash: hash(kind, header.as_bytes()),
+        scoped,
         fingerprint: hash("content", content)[0],
     }))
+}
+
+/// The key, written bare or as the quoted string of RFC 8941 that the header's specification asks for.
+fn parse_key(header: &[u8]) -> Option<Vec<u8>> {
+    let bare = || {
+        header
+            .iter()
+            .all(u8::is_ascii_graphic)
+            .then(|| header.to_vec())
+    };
+    let key = unquote(header).or_else(bare)?;
+    (1..=limits::IDEMPOTENCY_KEY_BYTES_MAX)
+        .contains(&key.len())
+        .then_some(key)
+}
+
+fn unquote(header: &[u8]) -> Option<Vec<u8>> {
+    let mut quoted = header.strip_prefix(b"\"")?.strip_suffix(b"\"")?.iter();
+    let mut key = Vec::new();
+    while let Some(byte) = quoted.next() {
+        key.push(match byte {
+            b'\\' => *quoted.next().filter(|next| matches!(next, b'"' | b'\\'))?,
+            b' '..=b'~' if *byte != b'"' => *byte,
+            _ => return None,
+        });
+    }
+    (!key.is_empty()).then_some(key)
 }
 
 /// As [`request_id`], for routes on which earlier releases ignored the key. Their clients may send any key, or the same
@@ -42,6 +75,7 @@ pub(crate) fn lenient_request_id(
     let identity = [key.as_bytes(), resource.as_bytes(), &raw.body].join(&0);
     Some(managed::Request {
         hash: hash(kind, &identity),
+        scoped: None,
         fingerprint: 0,
     })
 }
@@ -59,6 +93,26 @@ pub fn hash(kind: &str, text: &[u8]) -> [u64; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_may_be_quoted() {
+        for (header, key) in [
+            ("k", Some("k")),
+            (r#""k""#, Some("k")),
+            (r#""a \"b\"""#, Some(r#"a "b""#)),
+            // Earlier releases accept these as bare keys.
+            (r#""""#, Some(r#""""#)),
+            (r#""a\b""#, Some(r#""a\b""#)),
+            ("a b", None),
+            ("", None),
+        ] {
+            assert_eq!(
+                parse_key(header.as_bytes()).as_deref(),
+                key.map(str::as_bytes),
+                "{header}"
+            );
+        }
+    }
 
     #[test]
     fn keys_of_different_kinds_do_not_collide() {

@@ -4,6 +4,7 @@
 //! chooses the group, and executes or forwards it. See docs/adr/0014.
 
 mod auth;
+mod budget;
 mod calendar;
 mod context;
 mod dispatch;
@@ -12,6 +13,7 @@ mod idempotency;
 mod local;
 mod messages;
 mod outgoing;
+mod overload;
 mod peer;
 mod pipeline;
 mod queues;
@@ -26,6 +28,7 @@ pub use auth::{
     permissions::{Permission, Permissions},
     token_file::{AccessFile, GeneratedToken},
 };
+pub use budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES};
 pub use error::command_problem;
 pub use idempotency::hash;
 pub use local::{LocalQueues, StateView};
@@ -34,6 +37,7 @@ pub use messages::{
     leases::{LeaseGuard, check_consumer, recheck_consumer},
     render::read_body,
 };
+pub use overload::Overload;
 pub use pipeline::QueueService;
 pub use queues::delete::delete_queue_and_messages;
 pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups};
@@ -42,5 +46,5 @@ pub use worker::{
     auth::WorkerAuth,
     batch::pull_until,
     shutdown::{OpenSession, wait_for_sessions},
-    transport::{Incoming, SEND_TIMEOUT, WorkerTransport},
+    transport::{Incoming, PING_INTERVAL, SEND_TIMEOUT, WorkerTransport},
 };

@@ -1,15 +1,15 @@
 //! Commands and reads in this node's own group.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicU32, Ordering},
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::Bytes;
-use tokio::{
-    sync::{Mutex, OwnedSemaphorePermit, Semaphore},
-    time::Instant,
-};
+use tokio::{sync::Mutex, time::Instant};
 use trellis_api::{Code, Problem};
 use trellis_node::{Core, DoorState, ManagedCommand, Node, Owed, PauseTube, Unanswered, Worker};
 use trellis_push::Push;
@@ -17,12 +17,17 @@ use trellis_queue::{
     Command, Machine, RoutingTable,
     managed::{DocumentKind, MessageView, Pull, QueueView, ReplaceDocument},
 };
-use trellis_types::{GroupId, Seconds, Timestamp, TubeName};
+use trellis_types::{GroupId, Seconds, Timestamp, TubeName, limits};
 
-use crate::error::command_problem;
+use crate::{
+    auth::access::Caller,
+    budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES},
+    error::command_problem,
+    overload::Overload,
+};
 
-/// The memory budget for responses. A response counts until the client has received it.
-const RESPONSES_KIB_MAX: u32 = 64 * 1024;
+/// How long a response waits for memory before its request is refused.
+const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
 /// The queues of this group, without authorization or routing. Clones share one response budget.
 #[derive(Clone)]
@@ -33,7 +38,9 @@ struct Shared {
     push: Arc<OnceLock<Push>>,
     /// The highest feature level observed. The level never decreases.
     level: AtomicU32,
-    responses: Arc<Semaphore>,
+    capacity: Capacity,
+    responses: Budget,
+    waits: Budget,
     price_per_million: Option<f64>,
     /// When the latest shared catch-up began.
     caught_up: Mutex<Option<Instant>>,
@@ -61,13 +68,16 @@ impl LocalQueues {
         node: Arc<OnceLock<Node>>,
         push: Arc<OnceLock<Push>>,
         price_per_million: Option<f64>,
+        capacity: Capacity,
     ) -> Self {
         Self(Arc::new(Shared {
             price_per_million,
             node,
             push,
             level: AtomicU32::new(1),
-            responses: Arc::new(Semaphore::new(RESPONSES_KIB_MAX as usize)),
+            capacity,
+            responses: Budget::new(capacity.share_bytes),
+            waits: Budget::new(capacity.waits),
             caught_up: Mutex::default(),
         }))
     }
@@ -225,16 +235,32 @@ impl LocalQueues {
         }
     }
 
-    /// Waits until the budget has room for a response of this size. Leases run meanwhile, so a wait is an incident.
-    pub async fn reserve_memory(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
-        let kib = u32::try_from(bytes / 1024 + 1).unwrap_or(RESPONSES_KIB_MAX);
-        let kib = kib.min(RESPONSES_KIB_MAX);
-        if let Ok(permit) = Arc::clone(&self.0.responses).try_acquire_many_owned(kib) {
+    /// Reserves memory for a response from `queue` until the client has received it. Leases run meanwhile, so a wait is
+    /// an incident.
+    pub async fn reserve_memory(&self, queue: &str, bytes: usize) -> Result<Permit, Problem> {
+        if bytes <= UNBUDGETED_BYTES {
+            return Ok(Permit::default());
+        }
+        if let Some(permit) = self.0.responses.try_reserve(queue, bytes) {
             return Ok(permit);
         }
         self.report_incident();
-        let permit = Arc::clone(&self.0.responses).acquire_many_owned(kib);
-        permit.await.map_err(|_| Problem::unexpected())
+        let permit = self.0.responses.reserve(queue, bytes, RESPONSE_WAIT).await;
+        permit.ok_or_else(|| Overload::Responses.refuse(&format_args!("queue {queue}")))
+    }
+
+    /// The size of the bodies in one pull. Several must fit a queue's share of the response budget.
+    pub(crate) fn pulled_bytes_max(&self) -> u64 {
+        limits::PULLED_BYTES_MAX.min(self.0.capacity.share_bytes as u64 / 4)
+    }
+
+    /// Reserves one long poll or subscription.
+    pub fn reserve_wait(&self, caller: &Caller) -> Result<Permit, Problem> {
+        if !caller.may_wait() {
+            return Err(Overload::Connections.refuse(&caller.address()));
+        }
+        let permit = self.0.waits.try_reserve(&caller.client(), 1);
+        permit.ok_or_else(|| Overload::Waits.refuse(&caller.address()))
     }
 
     /// Raises the feature level for commands that can be the first to need it. Below that level no queue exists, so other
@@ -275,18 +301,4 @@ fn queue_of(command: &Command) -> Option<&TubeName> {
         Command::Settle(command) => Some(&command.tube),
         _ => None,
     }
-}
-
-/// Holds the permit until the bytes are dropped.
-pub(crate) fn with_permit(bytes: Bytes, permit: OwnedSemaphorePermit) -> Bytes {
-    struct Budgeted(
-        Bytes,
-        #[expect(dead_code, reason = "released on drop")] OwnedSemaphorePermit,
-    );
-    impl AsRef<[u8]> for Budgeted {
-        fn as_ref(&self) -> &[u8] {
-            &self.0
-        }
-    }
-    Bytes::from_owner(Budgeted(bytes, permit))
 }

@@ -4,16 +4,23 @@ use std::sync::{Arc, OnceLock};
 
 use trellis_api::{
     Code, Operation, PathParams as _, Placement, Problem, RawRequest, RawResponse, Request, Route,
-    Scope, parse_response, routes, schedules::ScheduleName,
+    Scope,
+    delivery::{Lease, Pull, PulledMessages, Release, Settle},
+    fields::parse_json,
+    parse_response,
+    routes::{self, OperationId},
+    schedules::ScheduleName,
 };
 use trellis_node::Node;
 use trellis_push::Push;
 use trellis_types::TubeName;
 
 use crate::{
-    auth::{access::Caller, permissions::Permission},
+    auth::{access::Caller, authenticator::Authenticator, permissions::Permission},
+    budget::Capacity,
     context::Context,
     local::LocalQueues,
+    overload::Overload,
     routing::{forward::Call, placement::TOKEN_GROUP, schedules},
     worker::{auth::WorkerAuth, session::Session, transport::WorkerTransport},
 };
@@ -30,9 +37,10 @@ impl QueueService {
         node: Arc<OnceLock<Node>>,
         push: Arc<OnceLock<Push>>,
         price_per_million: Option<f64>,
+        capacity: Capacity,
     ) -> Self {
         Self {
-            local: LocalQueues::new(node, push, price_per_million),
+            local: LocalQueues::new(node, push, price_per_million, capacity),
         }
     }
 
@@ -48,6 +56,83 @@ impl QueueService {
         request: Request<O>,
     ) -> Result<O::Response, Problem> {
         parse_response(&self.call_raw(caller, &request.encode()).await)
+    }
+
+    /// Checks the route's permission, so that a frontend need not read the body of a request that it must refuse.
+    pub fn authorize(&self, caller: &Caller, head: &RawRequest) -> Result<(), Problem> {
+        match routes::find(head) {
+            Some((_, route, params)) => {
+                authorize(caller, route, params.get("queue").ok().as_deref())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// As [`Self::call_raw`], for a client whose token may be revoked while its request arrives or waits. `raw` has the
+    /// headers from which `authenticator` identified the caller.
+    pub async fn call_client(
+        &self,
+        authenticator: &Authenticator,
+        caller: &Caller,
+        raw: &RawRequest,
+    ) -> RawResponse {
+        let verify = async || {
+            if !caller.is_stale() {
+                return Ok(());
+            }
+            let address = (caller.address(), 0).into();
+            self.authorize(
+                &authenticator.authenticate(address, &raw.headers).await?,
+                raw,
+            )
+        };
+        if let Err(problem) = verify().await {
+            return problem.into();
+        }
+        let Some((OperationId::PullMessages, _, params)) = routes::find(raw) else {
+            return self.call_raw(caller, raw).await;
+        };
+        // Checked here as well, because another group cannot tell what this connection is for.
+        if !caller.may_wait()
+            && parse_json::<Pull>(&raw.body).is_ok_and(|pull| pull.wait_s > Some(0))
+        {
+            return Overload::Connections.refuse(&caller.address()).into();
+        }
+        let response = self.call_raw(caller, raw).await;
+        let Err(problem) = verify().await else {
+            return response;
+        };
+        if let (Ok(queue), Ok(pulled)) = (TubeName::decode(&params), parse_response(&response)) {
+            self.release(queue, pulled).await;
+        }
+        problem.into()
+    }
+
+    /// Returns leases that no client will receive.
+    async fn release(&self, queue: TubeName, pulled: PulledMessages) {
+        let leases = pulled
+            .messages
+            .into_iter()
+            .filter_map(|message| message.lease_id);
+        let release: Vec<_> = leases
+            .map(|lease| Release {
+                lease_id: Lease(lease),
+                delay_s: None,
+            })
+            .collect();
+        if release.is_empty() {
+            return;
+        }
+        let request = routes::SettleMessages::request(
+            queue,
+            Settle {
+                release,
+                ..Settle::default()
+            },
+        );
+        if self.call(&Caller::node(), request).await.is_err() {
+            self.local.report_incident();
+        }
     }
 
     /// Handles a request. Only the group that executes it parses it. Dropping the future cancels a waiting pull.
@@ -91,7 +176,11 @@ impl QueueService {
 
     /// Checks that the caller may open a worker session.
     pub fn authorize_worker(&self, caller: &Caller) -> Result<(), Problem> {
-        authorize(caller, &routes::Work::ROUTE, None)
+        authorize(caller, &routes::Work::ROUTE, None)?;
+        match caller.may_wait() {
+            true => Ok(()),
+            false => Err(Overload::Connections.refuse(&caller.address())),
+        }
     }
 
     /// Serves a worker until it disconnects or this node stops.

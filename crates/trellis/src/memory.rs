@@ -10,14 +10,16 @@ const NO_LIMIT: u64 = 1 << 62;
 
 /// What a node needs beside its jobs: caches, windows, connections, and what is on its way.
 const BESIDE_JOBS: u64 = 96 * 1024 * 1024;
-/// What a job takes, whose body lies on disk (about 200 bytes were measured), and its share of a tube
-/// (550): one for seven jobs.
-const BYTES_PER_JOB: u64 = 320;
 
 /// As many jobs as so many bytes of memory hold.
 pub(crate) fn jobs_in(bytes: u64) -> u64 {
     let beside = BESIDE_JOBS.max(bytes / 5);
-    (bytes.saturating_sub(beside) / BYTES_PER_JOB).clamp(1_000, limits::JOBS_MAX_DEFAULT)
+    (bytes.saturating_sub(beside) / limits::JOB_MEMORY_BYTES).clamp(1_000, limits::JOBS_MAX_DEFAULT)
+}
+
+/// The size of a buffer that may use this fraction of the memory, up to `max`.
+pub(crate) fn share(bytes: u64, divisor: u64, max: usize) -> usize {
+    usize::try_from(bytes / divisor).map_or(max, |share| share.min(max))
 }
 
 /// Bytes that this process may use; `None` if the system does not say.

@@ -16,6 +16,7 @@ use nix::unistd;
 use trellis_beanstalk::{Door, DoorSettings, KeepAlive, Listen};
 use trellis_http::{AdfSettings, AdminPort, ApiPort, ApiSettings};
 
+use trellis_service::Capacity;
 use trellis_types::limits;
 
 use protect::Guards;
@@ -101,11 +102,13 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     let guards = Guards::open(&settings)?;
     protect::warn_of_open_ports(&settings);
     let door = door.secured(guards.clients.clone());
-    let connections_max = api_connections(descriptors, settings.connections_max);
+    let mut capacity = Capacity::for_memory(settings.memory_bytes_max);
+    capacity.connections =
+        api_connections(descriptors, settings.connections_max).min(capacity.connections);
     let api = api.map(|port| Api {
         port: guards.secure(port),
         settings: ApiSettings {
-            connections_max,
+            capacity,
             access: guards.api.clone(),
             push: Arc::default(),
             hosts: settings
@@ -119,7 +122,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     let adf = adf.zip(settings.adf.clone()).map(|(port, adf)| Adf {
         port,
         settings: ApiSettings {
-            connections_max,
+            capacity,
             access: guards.adf.clone(),
             push: Arc::default(),
             hosts: adf.hosts,
@@ -219,7 +222,7 @@ fn connections_for(descriptors: usize) -> usize {
 /// Connections of the HTTP API: a quarter of the descriptors that beanstalkd clients leave.
 fn api_connections(descriptors: Option<usize>, clients: usize) -> usize {
     let left = descriptors.map_or(usize::MAX, |have| have.saturating_sub(clients));
-    (left / 4).min(limits::GUESTS_MAX)
+    (left / 4).min(limits::API_CONNECTIONS_MAX)
 }
 
 /// Ends this process when its parent ends.
@@ -259,6 +262,10 @@ fn door_settings(settings: &Settings) -> DoorSettings {
         settings::Listen::Unix(path) => Listen::Unix(path.clone()),
     });
     let (idle, interval, probes) = settings.keepalive;
+    let buffer = |divisor, max: usize| {
+        let bodies = (settings.body_bytes_max as usize).saturating_mul(4);
+        crate::memory::share(settings.memory_bytes_max, divisor, max).max(bodies.min(max))
+    };
     DoorSettings {
         allow: settings.protection.listen_allow.clone(),
         body_bytes_max: settings.body_bytes_max,
@@ -268,6 +275,9 @@ fn door_settings(settings: &Settings) -> DoorSettings {
             probes,
             user_timeout: settings.user_timeout,
         },
+        owed_bytes_max: buffer(8, limits::OWED_BYTES_MAX),
+        arriving_bytes_max: buffer(8, limits::ARRIVING_BYTES_MAX),
+        large_bodies_bytes_max: buffer(32, limits::LARGE_BODIES_BYTES_MAX),
         ..DoorSettings::on(listen.collect())
     }
 }

@@ -193,9 +193,12 @@ pub const CONNECTION_READ_AHEAD_BYTES: usize = 64 * 1024;
 /// Client connections of one node.
 pub const CONNECTIONS_MAX_DEFAULT: usize = 20_000;
 
-/// Requests of one node's HTTP API that are under way at the same time, those that wait for messages
-/// included.
-pub const GUESTS_MAX: usize = 10_000;
+/// Sessions of one node's HTTP requests, workers and webhooks. A backstop: the frontends limit those that wait well below
+/// it, so that short requests always find room.
+pub const GUESTS_MAX: usize = 80_000;
+
+/// Connections of one HTTP port, and the long polls and subscriptions of one client at one node.
+pub const API_CONNECTIONS_MAX: usize = 10_000;
 
 /// Bytes of replies in memory for slow readers of one node, before the one whose client has taken
 /// nothing for longest is closed; bodies on disk wait there.

@@ -1,19 +1,21 @@
 //! `/queue/ACTION.json` and `/queue/ACTION.bin`
 
 use axum::{
-    body::Bytes,
+    Extension,
+    body::{Body, Bytes},
     extract::{Path, Query, State},
-    http::{Method, StatusCode, header},
+    http::{HeaderMap, Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
-use trellis_service::check_owner;
+use trellis_service::{Caller, check_owner};
 use trellis_wire::adf::{Action, Encoding};
 
 use super::{
-    actions::{Outcome, manage, push},
+    actions::{Outcome, manage, push, words},
     state::Adf,
 };
+use crate::api::admission::refuse_unread;
 
 /// What stands behind the question mark.
 #[derive(Debug, Default, Deserialize)]
@@ -28,17 +30,20 @@ pub(super) async fn ask(
     method: Method,
     Path(address): Path<String>,
     Query(asked): Query<Asked>,
-    body: Bytes,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
 ) -> Response {
-    let parts = address.split_once('.');
-    let parts = parts.and_then(|(action, encoding)| {
-        let encoding = match encoding {
-            "json" => Encoding::Json,
-            "bin" => Encoding::Binary,
-            _ => return None,
-        };
-        Some((Action::parse(action)?, encoding))
-    });
+    let body = match adf.admission.read_body(&caller, &headers, body).await {
+        Ok(body) => body,
+        Err(problem) => return refuse_unread(problem, &headers),
+    };
+    // The original server responds in JSON if there is no suffix.
+    let parts = match address.split_once('.').unwrap_or((&address, "json")) {
+        (action, "json") => Action::parse(action).zip(Some(Encoding::Json)),
+        (action, "bin") => Action::parse(action).zip(Some(Encoding::Binary)),
+        _ => None,
+    };
     let Some((action, encoding)) = parts else {
         let why = format!(
             "/queue/{address} not found; expected /queue/ACTION.json or /queue/ACTION.bin\n"
@@ -54,13 +59,24 @@ pub(super) async fn ask(
         )
             .into_response();
     }
+    // Link checkers and proxies send HEAD, and every action but a count changes something.
+    if method == Method::HEAD && action != Action::Count {
+        return (
+            StatusCode::METHOD_NOT_ALLOWED,
+            [(header::ALLOW, "GET, POST")],
+        )
+            .into_response();
+    }
     let body = if action.pushes() { body } else { Bytes::new() };
     let answer = match encoding.request(action, &asked.requestid, &asked.queue, body) {
         Err(answer) => answer,
         Ok(request) => {
             let said: Outcome = match action {
                 _ if let Err(why) = check_owner(&adf.local, &request.queue) => Err(why),
-                Action::Pull => adf.pull(&request).await,
+                Action::Pull => match adf.local.reserve_wait(&caller) {
+                    Ok(_waiting) => adf.pull(&request).await,
+                    Err(problem) => Err(words(&problem, &request.queue)),
+                },
                 Action::Delete | Action::LeftCancel | Action::RightCancel => {
                     adf.finish(&request, action).await
                 }

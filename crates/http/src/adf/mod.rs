@@ -20,7 +20,8 @@ use trellis_wire::adf::Encoding;
 
 use crate::api::{
     admission::{Admission, admit},
-    port::{ApiPort, ApiSettings},
+    port::ApiPort,
+    settings::ApiSettings,
 };
 use state::Adf;
 pub use state::AdfSettings;
@@ -37,33 +38,31 @@ impl ApiPort {
         settings: ApiSettings,
         adf: AdfSettings,
     ) -> io::Result<()> {
-        let local = QueueService::new(node, settings.push, None).local().clone();
+        let local = QueueService::new(node, Arc::clone(&settings.push), None, settings.capacity)
+            .local()
+            .clone();
         let authenticator = Authenticator::new(local.clone(), settings.access.clone());
-        let admission = Admission::new(authenticator, settings.hosts);
         let adf = Adf {
+            admission: Admission::new(authenticator, &settings),
             local,
             settings: adf,
             waiting: Arc::default(),
             swept: Arc::default(),
         };
-        self.serve(
-            routes(adf, admission),
-            settings.connections_max,
-            settings.access,
-        )
-        .await
+        self.serve(routes(adf), settings.capacity.connections, settings.access)
+            .await
     }
 }
 
-fn routes(adf: Adf, admission: Admission) -> Router {
+fn routes(adf: Adf) -> Router {
     Router::new()
         .route(
             "/queue/json",
-            get(|client, adf, upgrade| socket::open(Encoding::Json, client, adf, upgrade)),
+            get(|client, caller, adf, upgrade| socket::open(Encoding::Json, client, caller, adf, upgrade)),
         )
         .route(
             "/queue/bin",
-            get(|client, adf, upgrade| socket::open(Encoding::Binary, client, adf, upgrade)),
+            get(|client, caller, adf, upgrade| socket::open(Encoding::Binary, client, caller, adf, upgrade)),
         )
         .route("/queue/{action}", get(http::ask).post(http::ask))
         .fallback(|| async {
@@ -71,6 +70,6 @@ fn routes(adf: Adf, admission: Admission) -> Router {
                  /queue/ACTION.bin for HTTP\n";
             (StatusCode::NOT_FOUND, there_is)
         })
-        .layer(middleware::from_fn_with_state(admission, admit))
+        .layer(middleware::from_fn_with_state(adf.admission.clone(), admit))
         .with_state(adf)
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use axum::{
+    Extension,
     body::Bytes,
     extract::{
         ConnectInfo, State as Extracted,
@@ -15,16 +16,19 @@ use futures::{
     future::{self, BoxFuture},
     stream::FuturesUnordered,
 };
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{Instant, interval_at},
+};
 use trellis_api::Problem;
 use trellis_node::{CommandError, Delivered, PullOutcome, Unanswered, Worker};
 use trellis_push::Kind;
 use trellis_queue::managed::{self, Refusal};
 use trellis_service::{
-    OpenSession, check_consumer, check_owner, command_problem, pull_until, read_body,
-    recheck_consumer,
+    Caller, OpenSession, Overload, PING_INTERVAL, Permit, check_consumer, check_owner,
+    command_problem, pull_until, read_body, recheck_consumer,
 };
-use trellis_types::{Seconds, TubeName, limits};
+use trellis_types::{Seconds, TubeName};
 use trellis_wire::adf::{Action, Done, Encoding, Misread, Request};
 
 use super::{
@@ -36,6 +40,7 @@ use super::{
     state::Adf,
 };
 use crate::{
+    api::admission::refuse,
     listener,
     websocket::{finish_close, going_away, protocol_error, send, with_limits},
 };
@@ -50,14 +55,17 @@ const FOR_EVER: Seconds = Seconds(u32::MAX);
 pub(super) async fn open(
     encoding: Encoding,
     ConnectInfo(client): ConnectInfo<listener::Connection>,
+    Extension(caller): Extension<Caller>,
     Extracted(adf): Extracted<Adf>,
     upgrade: WebSocketUpgrade,
 ) -> Response {
-    client.start_streaming();
-    let upgrade = with_limits(upgrade, limits::API_REQUEST_BYTES_MAX);
-    upgrade.on_upgrade(move |mut socket| async move {
+    if !caller.may_wait() {
+        return refuse(Overload::Connections.refuse(&caller.address()));
+    }
+    client.start_upgrade();
+    with_limits(upgrade).on_upgrade(move |mut socket| async move {
         let _open = OpenSession::register();
-        let mut connection = Connection::new(adf, encoding);
+        let mut connection = Connection::new(adf, caller, encoding);
         if let Some(goodbye) = connection.serve(&mut socket).await {
             send(&mut socket, Message::Close(Some(goodbye))).await;
         }
@@ -68,6 +76,7 @@ pub(super) async fn open(
 
 struct Connection {
     adf: Adf,
+    caller: Caller,
     encoding: Encoding,
     /// Those that are not finished, in the order in which they were asked.
     pulls: BTreeMap<u64, Pull>,
@@ -84,6 +93,7 @@ struct Connection {
 struct Pull {
     request: Request,
     state: State,
+    _slot: Permit,
 }
 
 enum State {
@@ -94,9 +104,10 @@ enum State {
 }
 
 impl Connection {
-    fn new(adf: Adf, encoding: Encoding) -> Self {
+    fn new(adf: Adf, caller: Caller, encoding: Encoding) -> Self {
         Self {
             adf,
+            caller,
             encoding,
             pulls: BTreeMap::new(),
             last: 0,
@@ -111,6 +122,7 @@ impl Connection {
     async fn serve(&mut self, socket: &mut WebSocket) -> Option<CloseFrame> {
         let local = self.adf.local.clone();
         let mut closed = std::pin::pin!(local.closed());
+        let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
             let is_idle = |pull: &Pull| matches!(pull.state, State::Waits);
             if self.leaves && self.pulls.values().all(is_idle) {
@@ -118,6 +130,11 @@ impl Connection {
             }
             tokio::select! {
                 () = &mut closed => return Some(going_away()),
+                _ = ping.tick() => {
+                    if !send(socket, Message::Ping(Bytes::new())).await {
+                        return None;
+                    }
+                }
                 Some((number, waited)) = self.waits.next(), if !self.waits.is_empty() => {
                     self.came(number, waited).await;
                 }
@@ -217,6 +234,11 @@ impl Connection {
         }
         check_consumer(&self.adf.local, &request.queue, Kind::Pull)
             .map_err(|why| words(&why, &request.queue))?;
+        let slot = self
+            .adf
+            .local
+            .reserve_wait(&self.caller)
+            .map_err(|why| words(&why, &request.queue))?;
         let command = command(&request.queue);
         let worker = match self.free.pop() {
             Some(worker) => Ok(worker),
@@ -234,6 +256,7 @@ impl Connection {
         let pull = Pull {
             request: request.clone(),
             state: State::Waits,
+            _slot: slot,
         };
         self.pulls.insert(self.last, pull);
         self.begin(self.last, worker, command).await;
@@ -337,9 +360,13 @@ impl Connection {
                     let room = self
                         .adf
                         .local
-                        .reserve_memory(came.body.bytes() as usize)
+                        .reserve_memory(request.queue.as_str(), came.body.bytes() as usize)
                         .await;
-                    let said = match read_body(came.body).await {
+                    let body = match &room {
+                        Ok(_) => read_body(came.body).await,
+                        Err(overloaded) => Err(overloaded.clone()),
+                    };
+                    let said = match body {
                         Ok(body) => Ok(Done::Pulled {
                             body,
                             duplications: delivery.attempt.saturating_sub(1),

@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 use trellis_service::LocalQueues;
 use trellis_types::Seconds;
 
+use crate::api::admission::Admission;
+
 /// Time limits of pulls over HTTP. WebSocket pulls have none.
 #[derive(Clone, Copy, Debug)]
 pub struct AdfSettings {
@@ -18,6 +20,7 @@ pub struct AdfSettings {
 /// The state that all routes share.
 #[derive(Clone)]
 pub(super) struct Adf {
+    pub(super) admission: Admission,
     pub(super) local: LocalQueues,
     pub(super) settings: AdfSettings,
     /// The request IDs of HTTP pulls that are waiting at this node.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use axum::{
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
+    http::{HeaderMap, HeaderValue, StatusCode, header},
     middleware::Next,
     response::Response,
 };
@@ -13,26 +13,30 @@ use trellis_service::{AccessControl, Denied, Permission};
 
 use super::actions::error_response;
 use crate::{
-    browser::{foreign, is_address},
+    browser::{cross_site, is_address, is_from_page, unknown_host},
     listener::Connection,
 };
 
-/// Refuses cross-site requests that could change something. Applies to all routes, so that none can omit it.
+/// Refuses requests of foreign web pages. Applies to all routes, so that none can omit it.
 pub(crate) async fn refuse_foreign_pages(request: Request, next: Next) -> Response {
-    let changes = !matches!(
-        *request.method(),
-        Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE
-    );
-    match cross_site_refusal(request.headers()).filter(|_| changes) {
-        Some(refusal) => refusal,
+    let headers = request.headers();
+    // A foreign page cannot read the response to a link. Under a rebound name, it can.
+    let is_link = request.method().is_safe() && request.uri().path() != "/v1/backup";
+    let page = match cross_site(headers) {
+        Some(page) => (!is_link).then_some(page),
+        // Monitoring calls this port by name, so only pages are held to an address.
+        None if is_from_page(headers) => {
+            unknown_host(headers, &[]).map(|name| format!("Host: {name}"))
+        }
+        None => None,
+    };
+    match page {
+        Some(page) => {
+            let why = format!("cross-origin requests ({page}) are not allowed");
+            error_response(StatusCode::FORBIDDEN, &why, false)
+        }
         None => next.run(request).await,
     }
-}
-
-fn cross_site_refusal(headers: &HeaderMap) -> Option<Response> {
-    let page = foreign(headers)?;
-    let why = format!("cross-origin requests ({page}) cannot make changes");
-    Some(error_response(StatusCode::FORBIDDEN, &why, false))
 }
 
 /// Guards and logs the routes that change the cluster.
@@ -42,9 +46,6 @@ pub(crate) async fn require_admin(
     request: Request,
     next: Next,
 ) -> Response {
-    if let Some(refusal) = cross_site_refusal(request.headers()) {
-        return refusal;
-    }
     let caller = control.caller(connection.address, request.headers());
     if let Err(refused) = caller.check(Permission::Cluster) {
         return deny(refused);

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use axum::{
     Json,
     body::{Body, Bytes},
-    extract::{ConnectInfo, Query, State},
+    extract::{Query, State},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -17,7 +17,6 @@ use super::{
     actions::{error_response, task_failed},
     view::View,
 };
-use crate::listener::Connection;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -26,11 +25,7 @@ pub(crate) struct BackupQuery {
     stale: bool,
 }
 
-pub(crate) async fn read(
-    State(view): State<View>,
-    ConnectInfo(connection): ConnectInfo<Connection>,
-    Query(query): Query<BackupQuery>,
-) -> Response {
+pub(crate) async fn read(State(view): State<View>, Query(query): Query<BackupQuery>) -> Response {
     let mut chunks = match view.runtime.spawn(view.backups.begin(query.stale)).await {
         Ok(Ok(chunks)) => chunks,
         Ok(Err(refused)) => {
@@ -38,7 +33,6 @@ pub(crate) async fn read(
         }
         Err(error) => return task_failed(&error),
     };
-    connection.start_streaming();
     let body = stream::poll_fn(move |context| chunks.poll_recv(context));
     let body = futures::StreamExt::map(body, |chunk| Ok::<_, Infallible>(Bytes::from(chunk)));
     let kind = [(header::CONTENT_TYPE, "application/zstd")];

@@ -19,7 +19,7 @@ use super::{
     actions, backup, groups, probes, queues, scrape,
     view::View,
 };
-use crate::listener::{CONNECTION_TIMEOUT, Connection, HttpListener, Timeout, Tls};
+use crate::listener::{Tls, serve};
 
 /// A bound port that serves nothing until [`AdminPort::start`].
 #[derive(Debug)]
@@ -74,16 +74,8 @@ impl AdminPort {
             .spawn(move || {
                 let served = runtime.block_on(async move {
                     let listener = tokio::net::TcpListener::from_std(self.listener)?;
-                    let listener = HttpListener::new(
-                        listener,
-                        CONNECTIONS_MAX,
-                        self.access.clone(),
-                        self.tls,
-                        Timeout::Lifetime(CONNECTION_TIMEOUT),
-                    );
-                    let routes = routes(view, self.access);
-                    let service = routes.into_make_service_with_connect_info::<Connection>();
-                    axum::serve(listener, service).await
+                    let routes = routes(view, self.access.clone());
+                    serve(listener, CONNECTIONS_MAX, self.access, self.tls, routes).await
                 });
                 if let Err(error) = served {
                     tracing::error!(%error, "the admin listener has stopped");

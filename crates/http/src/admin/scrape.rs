@@ -7,8 +7,10 @@ use axum::{
 };
 use prometheus_client::{
     encoding::text::{encode_eof, encode_registry},
+    metrics::{counter::Counter, family::Family},
     registry::Registry,
 };
+use trellis_service::Overload;
 
 use super::view::View;
 
@@ -18,6 +20,17 @@ pub(crate) async fn metrics(State(view): State<View>) -> Response {
     if let Some(metrics) = (view.metrics)() {
         gathered.register_collector(Box::new(metrics));
     }
+    let refusals = Family::<[(&str, &str); 1], Counter>::default();
+    for kind in Overload::ALL {
+        refusals
+            .get_or_create(&[("reason", kind.name())])
+            .inc_by(kind.count());
+    }
+    gathered.register(
+        "api_overloads",
+        "HTTP requests refused for lack of capacity",
+        refusals,
+    );
     // Several registries share one end marker.
     let written = view
         .registry

@@ -1,163 +1,191 @@
-//! Authenticates a request and reads its body, before it is routed.
+//! Authenticates a request before its body is read, and reads the body within a budget.
 
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    body::{Body, to_bytes},
+    body::Body,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, header},
+    http::{HeaderMap, HeaderValue, header},
     middleware::Next,
     response::Response,
 };
 use bytes::Bytes;
-use tokio::{sync::Semaphore, time::timeout};
+use futures::StreamExt as _;
+use tokio::time::{Instant, timeout_at};
 use trellis_api::{Code, Problem, RawResponse};
-use trellis_service::Authenticator;
+use trellis_service::{Authenticator, Budget, Caller, Overload, Permit, UNBUDGETED_BYTES};
 use trellis_types::limits;
 
+use super::settings::ApiSettings;
 use crate::{browser, listener::Connection};
 
-/// The memory budget for request bodies that are being received.
-const REQUESTS_KIB_MAX: usize = 64 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a large request waits for memory before it is refused.
+const MEMORY_WAIT: Duration = Duration::from_secs(10);
+/// Other values, such as a character set sent by mistake, leave the body readable.
+const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "deflate", "br", "zstd", "compress"];
 
-/// The state of [`admit`] for one port.
+/// The guards of one port.
 #[derive(Clone)]
 pub(crate) struct Admission(Arc<Inner>);
 
 struct Inner {
     authenticator: Authenticator,
     hosts: Vec<String>,
-    requests: Semaphore,
+    requests: Budget,
 }
 
 impl Admission {
-    /// `hosts` are the names under which clients without a token may reach the port.
-    pub(crate) fn new(authenticator: Authenticator, hosts: Vec<String>) -> Self {
+    pub(crate) fn new(authenticator: Authenticator, settings: &ApiSettings) -> Self {
         Self(Arc::new(Inner {
             authenticator,
-            hosts,
-            requests: Semaphore::new(REQUESTS_KIB_MAX),
+            hosts: settings.hosts.clone(),
+            requests: Budget::new(settings.capacity.share_bytes),
         }))
+    }
+
+    pub(crate) fn authenticator(&self) -> &Authenticator {
+        &self.0.authenticator
     }
 
     /// Without a token, the network is the only protection. Refuses cross-site requests and DNS rebinding, which would let
     /// a web page use its visitor's network access.
     fn check_browser(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        if let Some(page) = browser::foreign(headers) {
-            let detail = format!("cross-origin requests ({page}) are not allowed");
-            return Err(Problem::new(Code::NotAllowed, detail));
-        }
-        let host = headers.get(header::HOST);
-        let host = host.map_or("localhost".into(), |host| {
-            String::from_utf8_lossy(host.as_bytes())
-        });
-        let name = browser::without_port(&host);
-        let is_known = self
-            .0
-            .hosts
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(name));
-        if is_known || browser::is_address(&host) {
+        let detail = if let Some(page) = browser::cross_site(headers) {
+            format!(
+                "cross-origin requests ({page}) are not allowed; a reverse proxy must forward the Host header with its port"
+            )
+        } else if let Some(name) = browser::unknown_host(headers, &self.0.hosts) {
+            format!(
+                "the host name {name:?} is not allowed: use the IP address, or add the name to api_hosts"
+            )
+        } else {
             return Ok(());
-        }
-        let detail = format!(
-            "the host name {name:?} is not allowed: use the IP address, or add the name to api_hosts"
-        );
+        };
         Err(Problem::new(Code::NotAllowed, detail))
     }
 
-    async fn read_body(&self, request: Request) -> Result<Request, Problem> {
-        let length = request.headers().get(header::CONTENT_LENGTH);
-        let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    /// Reads a body. It counts against the caller's share of the budget until it is dropped.
+    pub(crate) async fn read_body(
+        &self,
+        caller: &Caller,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<Bytes, Problem> {
         let max = limits::API_REQUEST_BYTES_MAX;
-        let length = length.unwrap_or(
-            match request.headers().contains_key(header::TRANSFER_ENCODING) {
-                true => max,
-                false => 0,
-            },
-        );
-        if length > max {
+        let length = headers.get(header::CONTENT_LENGTH);
+        let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+        if length > Some(max) {
             return Err(Problem::request_too_large());
         }
-        let kib = u32::try_from(length / 1024 + 1).unwrap_or(u32::MAX);
-        let permit = self.0.requests.acquire_many(kib).await;
-        let (parts, body) = request.into_parts();
-        let Ok(read) = timeout(BODY_TIMEOUT, to_bytes(body, max)).await else {
-            let detail = format!(
-                "the request was not received within {} s",
-                BODY_TIMEOUT.as_secs()
-            );
-            return Err(Problem::new(Code::Malformed, detail));
-        };
-        let body: Bytes = read.map_err(|_| Problem::request_too_large())?;
-        drop(permit);
-        Ok(Request::from_parts(parts, Body::from(body)))
+        let (mut chunks, mut read, mut permit) =
+            (body.into_data_stream(), Vec::new(), None::<Permit>);
+        let mut deadline = Instant::now() + BODY_TIMEOUT;
+        while let Some(chunk) = timeout_at(deadline, chunks.next())
+            .await
+            .map_err(|_| too_slow())?
+        {
+            let chunk = chunk.map_err(|error| {
+                Problem::new(
+                    Code::Malformed,
+                    format!("the request body is incomplete or invalid: {error}"),
+                )
+            })?;
+            let size = read.len() + chunk.len();
+            if size > max {
+                return Err(Problem::request_too_large());
+            }
+            // Reserved only now, so that a client that announces a body and sends none holds nothing.
+            if size > UNBUDGETED_BYTES && permit.is_none() {
+                let (client, bytes) = (caller.client(), length.unwrap_or(max));
+                let reserved = self.0.requests.reserve(&client, bytes, MEMORY_WAIT).await;
+                permit =
+                    Some(reserved.ok_or_else(|| Overload::Requests.refuse(&caller.address()))?);
+                read.reserve_exact(length.unwrap_or(0).saturating_sub(read.len()));
+                deadline = Instant::now() + BODY_TIMEOUT;
+            }
+            read.extend_from_slice(&chunk);
+        }
+        if !read.is_empty() {
+            check_encoding(headers)?;
+        }
+        Ok(match permit {
+            Some(permit) => permit.attach(read.into()),
+            None => read.into(),
+        })
     }
 }
 
-/// Middleware that adds the [`Caller`](trellis_service::Caller) to a request.
+fn too_slow() -> Problem {
+    let detail = format!(
+        "the request was not received within {} s",
+        BODY_TIMEOUT.as_secs()
+    );
+    Problem::new(Code::Malformed, detail)
+}
+
+fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
+    let values = headers.get_all(header::CONTENT_ENCODING).iter();
+    let mut codings = values
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','));
+    let compression = codings.find_map(|coding| {
+        COMPRESSIONS
+            .iter()
+            .find(|known| known.eq_ignore_ascii_case(coding.trim()))
+    });
+    match compression {
+        Some(coding) => {
+            let detail = format!(
+                "Content-Encoding {coding} is not supported: send the request uncompressed"
+            );
+            Err(Problem::new(Code::UnsupportedEncoding, detail).with_field("Content-Encoding"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Middleware that adds the [`Caller`] to a request.
 pub(crate) async fn admit(
     State(admission): State<Admission>,
     ConnectInfo(client): ConnectInfo<Connection>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let admitted = async {
-        let caller = admission
-            .0
-            .authenticator
-            .authenticate(client.address, request.headers())
-            .await?;
-        if !caller.has_token() {
-            admission.check_browser(request.headers())?;
-        }
-        request.extensions_mut().insert(caller);
-        admission.read_body(request).await
+    let headers = request.headers();
+    let caller = admission
+        .0
+        .authenticator
+        .authenticate(client.address, headers)
+        .await;
+    // A caller that needs a token gets 401 from its route instead, on which the dashboard asks for one.
+    let caller = caller.and_then(|caller| match caller.is_known() && !caller.has_token() {
+        true => admission.check_browser(headers).map(|()| caller),
+        false => Ok(caller),
+    });
+    let caller = match caller {
+        Ok(caller) if client.is_reserve => caller.without_waiting(),
+        Ok(caller) => caller,
+        Err(problem) => return refuse_unread(problem, headers),
     };
-    match admitted.await {
-        Ok(request) => next.run(request).await,
-        Err(problem) => refuse(problem),
-    }
+    request.extensions_mut().insert(caller);
+    next.run(request).await
 }
 
-pub(super) fn refuse(problem: Problem) -> Response {
+pub(crate) fn refuse(problem: Problem) -> Response {
     RawResponse::from(problem).map(Body::from)
 }
 
-#[cfg(test)]
-mod tests {
-    use trellis_service::{AccessControl, QueueService};
-
-    use super::*;
-
-    #[test]
-    fn the_host_must_be_an_address_or_an_allowed_name() {
-        let hosts = vec!["queues.example".to_owned()];
-        let service = QueueService::new(Arc::default(), Arc::default(), None);
-        let authenticator = Authenticator::new(service.local().clone(), AccessControl::default());
-        let admission = Admission::new(authenticator, hosts);
-        let asks = |host: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::HOST, host.parse().expect("a value"));
-            admission.check_browser(&headers).is_ok()
-        };
-        for own in [
-            "127.0.0.1:11303",
-            "localhost",
-            "[::1]:11303",
-            "10.0.0.7",
-            "Queues.example:80",
-        ] {
-            assert!(asks(own), "{own}");
-        }
-        for other in [
-            "evil.example:11303",
-            "localhost.evil.example",
-            "",
-            "127.0.0.1.evil.example",
-        ] {
-            assert!(!asks(other), "{other}");
-        }
+/// Refuses a request whose body has not been read. The connection cannot be reused then, and the client must know.
+pub(crate) fn refuse_unread(problem: Problem, request: &HeaderMap) -> Response {
+    let mut response = refuse(problem);
+    let has_length = request
+        .get(header::CONTENT_LENGTH)
+        .is_some_and(|length| length != "0");
+    if has_length || request.contains_key(header::TRANSFER_ENCODING) {
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
+    response
 }

@@ -3,5 +3,6 @@
 pub(crate) mod admission;
 pub(crate) mod port;
 mod router;
+pub(crate) mod settings;
 pub(crate) mod streams;
 mod worker;

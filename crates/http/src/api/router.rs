@@ -1,12 +1,14 @@
 //! Builds the router from the API's route table.
 
+use std::sync::{Arc, OnceLock};
+
 use axum::{
-    Extension, Json, Router,
-    body::{Body, to_bytes},
+    Extension, Router,
+    body::Body,
     extract::{
         ConnectInfo, Request, State, WebSocketUpgrade, ws::rejection::WebSocketUpgradeRejection,
     },
-    http::header,
+    http::{HeaderMap, header},
     middleware,
     response::Response,
     routing::{MethodFilter, get, on},
@@ -15,10 +17,12 @@ use trellis_api::{
     Code, Problem, RawRequest,
     routes::{OperationId, ROUTES, openapi},
 };
-use trellis_service::{AccessControl, Authenticator, Caller, QueueService, WorkerAuth};
+use trellis_node::Node;
+use trellis_service::{Authenticator, Caller, QueueService, WorkerAuth};
 
 use super::{
-    admission::{Admission, admit, refuse},
+    admission::{Admission, admit, refuse, refuse_unread},
+    settings::ApiSettings,
     worker,
 };
 use crate::{dashboard, listener::Connection};
@@ -26,22 +30,37 @@ use crate::{dashboard, listener::Connection};
 /// The page that each error links to.
 const ERRORS: &str = include_str!("../../../../docs/errors/api.md");
 
-pub(super) fn router(service: QueueService, access: AccessControl, hosts: Vec<String>) -> Router {
-    let authenticator = Authenticator::new(service.local().clone(), access);
+type Api = State<(QueueService, Admission)>;
+
+pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router {
+    let push = Arc::clone(&settings.push);
+    let service = QueueService::new(node, push, settings.price_per_million, settings.capacity);
+    let authenticator = Authenticator::new(service.local().clone(), settings.access.clone());
+    let admission = Admission::new(authenticator, &settings);
     let mut router = Router::new();
     for (id, route) in ROUTES {
         let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
         let endpoint = match id {
-            OperationId::Work => on(method, work).route_layer(Extension(authenticator.clone())),
+            OperationId::Work => on(method, work),
             _ => on(method, call),
         };
         router = router.route(route.path, endpoint);
     }
+    // Serialized once, because any client may ask for it.
+    let document = bytes::Bytes::from(openapi().to_string());
     let unknown = |code| {
-        move || async move { refuse(Problem::new(code, "/v1/openapi.json lists all endpoints")) }
+        move |headers: HeaderMap| async move {
+            refuse_unread(
+                Problem::new(code, "/v1/openapi.json lists all endpoints"),
+                &headers,
+            )
+        }
     };
     router
-        .route("/v1/openapi.json", get(|| async { Json(openapi()) }))
+        .route(
+            "/v1/openapi.json",
+            get(([(header::CONTENT_TYPE, "application/json")], document)),
+        )
         .route(
             "/docs/errors/api.md",
             get((
@@ -51,23 +70,18 @@ pub(super) fn router(service: QueueService, access: AccessControl, hosts: Vec<St
         )
         .fallback(unknown(Code::RouteNotFound))
         .method_not_allowed_fallback(unknown(Code::MethodNotAllowed))
-        .layer(middleware::from_fn_with_state(
-            Admission::new(authenticator, hosts),
-            admit,
-        ))
-        .with_state(service)
+        .layer(middleware::from_fn_with_state(admission.clone(), admit))
+        .with_state((service, admission))
         // The dashboard's files contain no secrets, and other sites may link to them.
         .merge(dashboard::routes())
 }
 
-async fn call(State(service): State<QueueService>, request: Request) -> Response {
+async fn call(State((service, admission)): Api, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    // `admit` has added the caller, and has buffered the body within its limit.
-    let (Some(caller), Ok(body)) = (parts.extensions.get(), to_bytes(body, usize::MAX).await)
-    else {
+    let Some(caller) = parts.extensions.get() else {
         return refuse(Problem::unexpected());
     };
-    let raw = RawRequest {
+    let mut raw = RawRequest {
         method: parts.method,
         target: parts
             .uri
@@ -75,28 +89,39 @@ async fn call(State(service): State<QueueService>, request: Request) -> Response
             .map(ToString::to_string)
             .unwrap_or_default(),
         headers: parts.headers,
-        body,
+        ..RawRequest::default()
     };
-    service.call_raw(caller, &raw).await.map(Body::from)
+    let read = async {
+        service.authorize(caller, &raw)?;
+        admission.read_body(caller, &raw.headers, body).await
+    };
+    raw.body = match read.await {
+        Ok(body) => body,
+        Err(problem) => return refuse_unread(problem, &raw.headers),
+    };
+    let response = service
+        .call_client(admission.authenticator(), caller, &raw)
+        .await;
+    response.map(Body::from)
 }
 
 async fn work(
-    State(service): State<QueueService>,
-    Extension(authenticator): Extension<Authenticator>,
+    api: Api,
     Extension(caller): Extension<Caller>,
     ConnectInfo(client): ConnectInfo<Connection>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
     request: Request,
 ) -> Response {
     let Ok(upgrade) = upgrade else {
-        return call(State(service), request).await;
+        return call(api, request).await;
     };
+    let State((service, admission)) = api;
     if let Err(problem) = service.authorize_worker(&caller) {
         return refuse(problem);
     }
-    client.start_streaming();
+    client.start_upgrade();
     let auth = WorkerAuth::Client {
-        authenticator,
+        authenticator: admission.authenticator().clone(),
         address: client.address,
         headers: request.into_parts().0.headers,
     };

@@ -1,26 +1,27 @@
 //! Connects the WebSocket of `/v1/work` to a worker session.
 
 use axum::{
-    extract::ws::{Message, WebSocket, WebSocketUpgrade, close_code},
+    extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code},
     response::Response,
 };
 use trellis_service::{Incoming, QueueService, WorkerAuth, WorkerTransport};
 
-use crate::websocket::{finish_close, going_away, send, with_limits};
+use crate::websocket::{finish_close, going_away, send, unreadable, with_limits};
 
-/// A worker's frame has at most 100 lease IDs and an error.
-const FRAME_BYTES_MAX: usize = 64 * 1024;
+/// The close code for a planned exit that JavaScript, which may not send 1001, can use.
+const LEAVING: u16 = 4001;
 
 pub(super) fn accept(
     upgrade: WebSocketUpgrade,
     service: QueueService,
     auth: WorkerAuth,
 ) -> Response {
-    with_limits(upgrade, FRAME_BYTES_MAX)
-        .on_upgrade(|socket| async move { service.serve_worker(auth, Socket(socket)).await })
+    with_limits(upgrade)
+        .on_upgrade(|socket| async move { service.serve_worker(auth, Socket(socket, None)).await })
 }
 
-struct Socket(WebSocket);
+/// A connection, and why it has to be closed.
+struct Socket(WebSocket, Option<CloseFrame>);
 
 impl WorkerTransport for Socket {
     async fn receive(&mut self) -> Incoming {
@@ -29,10 +30,16 @@ impl WorkerTransport for Socket {
                 Some(Ok(Message::Text(text))) => Incoming::Frame(text.into()),
                 Some(Ok(Message::Binary(text))) => Incoming::Frame(text),
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
-                Some(Ok(Message::Close(Some(frame)))) if frame.code == close_code::AWAY => {
+                Some(Ok(Message::Close(Some(frame))))
+                    if [close_code::AWAY, LEAVING].contains(&frame.code) =>
+                {
                     Incoming::Left
                 }
-                Some(Ok(Message::Close(_)) | Err(_)) | None => Incoming::Disconnected,
+                Some(Err(error)) => {
+                    self.1 = Some(unreadable(&error));
+                    Incoming::Disconnected
+                }
+                Some(Ok(Message::Close(_))) | None => Incoming::Disconnected,
             };
         }
     }
@@ -49,7 +56,10 @@ impl WorkerTransport for Socket {
         send(&mut self.0, Message::Close(Some(going_away()))).await;
     }
 
-    async fn close(self) {
+    async fn close(mut self) {
+        if let Some(reason) = self.1 {
+            send(&mut self.0, Message::Close(Some(reason))).await;
+        }
         finish_close(self.0).await;
     }
 }

@@ -143,7 +143,7 @@ impl Core {
         settings: NodeSettings,
         bodies: Arc<dyn Bodies>,
     ) -> Self {
-        let budget = Arc::new(Budget::default());
+        let budget = Arc::new(Budget::new(settings.pending_bytes_max));
         let origin = Origin::new(
             budget.clone(),
             settings.commit_timeout,

@@ -93,6 +93,8 @@ impl Session {
 
     /// Waits until a body of `bytes` may be read in. To be held until the put is submitted.
     pub fn admit_body(&self, bytes: usize) -> impl Future<Output = Admitted> + Send + 'static {
+        // A body that needed the whole budget would wait for ever behind small ones.
+        let bytes = bytes.min(self.core.budget.max() / 2);
         self.core.budget.clone().admit(bytes)
     }
 

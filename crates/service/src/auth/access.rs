@@ -4,9 +4,11 @@ use std::{
     fmt,
     net::{IpAddr, SocketAddr},
     sync::{Arc, LazyLock},
+    time::Duration,
 };
 
 use http::HeaderMap;
+use tokio::time::Instant;
 use trellis_api::{Code, Problem, tokens::Access};
 use trellis_node::PassedCaller;
 use trellis_tls::RateLimitedLog;
@@ -16,6 +18,11 @@ use super::{
     permissions::{Permission, Permissions},
     token_file::{self, AccessFile, Entry, TokenError},
 };
+
+/// The identity of a caller without a token.
+const ANONYMOUS: &str = "-";
+/// How long a request may use a verification. Together with the token cache, this stays below two seconds.
+const VERIFIED_FOR: Duration = Duration::from_millis(500);
 
 /// Which clients of a port need a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +56,11 @@ pub struct Caller {
     /// It has all permissions without a token.
     is_trusted: bool,
     is_forwarded: bool,
+    /// False on a connection that is accepted only for one short request.
+    may_wait: bool,
+    /// The ID of its token, [`ANONYMOUS`], or empty if an older group forwarded the request.
+    identity: String,
+    authenticated: Instant,
     token: Result<Arc<Entry>, TokenError>,
 }
 
@@ -105,6 +117,9 @@ impl AccessControl {
             address: address.ip().to_canonical(),
             is_trusted,
             is_forwarded: false,
+            may_wait: true,
+            identity: token_id(headers).unwrap_or(ANONYMOUS).to_owned(),
+            authenticated: Instant::now(),
             token,
         }
     }
@@ -195,7 +210,7 @@ impl Caller {
     }
 
     /// Whether the caller is identified without the replicated tokens.
-    pub(crate) fn is_known(&self) -> bool {
+    pub fn is_known(&self) -> bool {
         self.is_trusted || self.token.is_ok()
     }
 
@@ -210,6 +225,41 @@ impl Caller {
         self.token.is_ok()
     }
 
+    /// Marks a caller whose connection must not be kept for a long poll or a worker session.
+    #[must_use]
+    pub fn without_waiting(self) -> Self {
+        Self {
+            may_wait: false,
+            ..self
+        }
+    }
+
+    /// See [`Self::without_waiting`].
+    pub fn may_wait(&self) -> bool {
+        self.may_wait
+    }
+
+    /// Whether its token was verified so long ago that it may have been revoked since.
+    pub(crate) fn is_stale(&self) -> bool {
+        !self.is_trusted && self.authenticated.elapsed() > VERIFIED_FOR
+    }
+
+    /// The owner of its idempotency keys, if known.
+    pub(crate) fn identity(&self) -> Option<&str> {
+        Some(self.identity.as_str()).filter(|identity| !identity.is_empty())
+    }
+
+    /// The owner of its share of a budget: its token or, without one, its address.
+    pub fn client(&self) -> String {
+        match self
+            .identity()
+            .filter(|identity| self.has_token() && *identity != ANONYMOUS)
+        {
+            Some(identity) => identity.to_owned(),
+            None => self.address.to_string(),
+        }
+    }
+
     /// Encodes the caller for another group.
     pub(crate) fn to_peer(&self) -> PassedCaller {
         let rights = match &self.token {
@@ -221,6 +271,7 @@ impl Caller {
             name: self.name().to_owned(),
             rights,
             address: self.address.to_string(),
+            identity: self.identity.clone(),
         }
     }
 
@@ -232,6 +283,9 @@ impl Caller {
             address: IpAddr::from([0; 4]),
             is_trusted: false,
             is_forwarded: false,
+            may_wait: true,
+            identity: ANONYMOUS.to_owned(),
+            authenticated: Instant::now(),
             token: Ok(Arc::new(entry)),
         }
     }
@@ -249,6 +303,9 @@ impl Caller {
             address: caller.address.parse().ok()?,
             is_trusted: false,
             is_forwarded: true,
+            may_wait: true,
+            identity: caller.identity,
+            authenticated: Instant::now(),
             token: Ok(Arc::new(Entry::verified(caller.name, rights))),
         })
     }
@@ -272,6 +329,6 @@ pub(crate) fn token_id(headers: &HeaderMap) -> Option<&str> {
 
 impl fmt::Debug for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {}", self.name(), self.address)
+        write!(f, "{:?} at {}", self.name(), self.address)
     }
 }

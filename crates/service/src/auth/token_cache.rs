@@ -16,22 +16,36 @@ use crate::{
 };
 
 /// How long an entry is used without revalidation. A revoked token works for at most this long.
-const TTL: Duration = Duration::from_secs(2);
+const TTL: Duration = Duration::from_secs(1);
 /// The same limit while the token group is unreachable.
 const STALE_TTL: Duration = Duration::from_secs(600);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// For this long after a failed lookup, requests do not wait for the next one.
+const UNREACHABLE_FOR: Duration = Duration::from_secs(5);
 
 /// Recently used tokens by ID. Only existing tokens are cached, which bounds its size.
 #[derive(Clone, Default)]
 pub(crate) struct TokenCache(Arc<Mutex<HashMap<String, Cached>>>);
 
+#[derive(Clone)]
 struct Cached {
     entry: String,
-    /// When the entry was last requested, and when that last succeeded.
-    requested: Instant,
+    /// When the last successful lookup began.
     confirmed: Instant,
-    /// The last request failed, so the next one runs in the background.
-    is_unreachable: bool,
+    /// When the last lookup ended, if it failed.
+    failed: Option<Instant>,
+    /// Held during a lookup, so that concurrent requests share it.
+    lookup: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Cached {
+    fn is_fresh(&self) -> bool {
+        self.confirmed.elapsed() < TTL
+    }
+
+    fn failed_within(&self, limit: Duration) -> bool {
+        self.failed.is_some_and(|failed| failed.elapsed() < limit)
+    }
 }
 
 /// The response to a token lookup between groups. It has the hash of the secret, not the secret.
@@ -63,50 +77,61 @@ impl TokenCache {
         if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
             return Ok(None);
         }
-        if let Some(cached) = self.0.lock().get_mut(id)
-            && cached.confirmed.elapsed() < STALE_TTL
-        {
-            if cached.requested.elapsed() < TTL {
-                return Ok(Some(cached.entry.clone()));
-            }
-            // Concurrent requests keep using the entry while this one revalidates it.
-            cached.requested = Instant::now();
-            if cached.is_unreachable {
-                let (tokens, local, id) = (self.clone(), local.clone(), id.to_owned());
-                tokio::spawn(async move { tokens.refresh(&local, &id).await });
-                return Ok(Some(cached.entry.clone()));
-            }
+        let Some(cached) = self.usable(id) else {
+            return self.refresh(local, id).await;
+        };
+        if cached.is_fresh() || cached.failed_within(TTL) {
+            return Ok(Some(cached.entry));
         }
-        self.refresh(local, id).await
+        if cached.failed_within(UNREACHABLE_FOR) {
+            if let Ok(lookup) = cached.lookup.try_lock_owned() {
+                let (tokens, local, id) = (self.clone(), local.clone(), id.to_owned());
+                tokio::spawn(async move { drop((tokens.refresh(&local, &id).await, lookup)) });
+            }
+            return Ok(Some(cached.entry));
+        }
+        let _lookup = cached.lookup.lock().await;
+        match self.usable(id) {
+            Some(cached) if cached.is_fresh() || cached.failed_within(TTL) => {
+                Ok(Some(cached.entry))
+            }
+            _ => self.refresh(local, id).await,
+        }
+    }
+
+    fn usable(&self, id: &str) -> Option<Cached> {
+        let cached = self.0.lock().get(id).cloned();
+        cached.filter(|cached| cached.confirmed.elapsed() < STALE_TTL)
     }
 
     async fn refresh(&self, local: &LocalQueues, id: &str) -> Result<Option<String>, Problem> {
-        match fetch(local, id).await {
+        let began = Instant::now();
+        let fetched = fetch(local, id).await;
+        let mut tokens = self.0.lock();
+        match fetched {
             Ok(Some(entry)) => {
-                let now = Instant::now();
-                let cached = Cached {
-                    entry: entry.clone(),
-                    requested: now,
-                    confirmed: now,
-                    is_unreachable: false,
-                };
-                let mut tokens = self.0.lock();
-                if !tokens.contains_key(id) {
+                let lookup = tokens.remove(id).map(|cached| cached.lookup);
+                if lookup.is_none() {
                     tokens.retain(|_, cached| cached.confirmed.elapsed() < STALE_TTL);
                 }
+                let cached = Cached {
+                    entry: entry.clone(),
+                    confirmed: began,
+                    failed: None,
+                    lookup: lookup.unwrap_or_default(),
+                };
                 tokens.insert(id.to_owned(), cached);
                 Ok(Some(entry))
             }
             Ok(None) => {
-                self.0.lock().remove(id);
+                tokens.remove(id);
                 Ok(None)
             }
             Err(problem) => {
-                let mut tokens = self.0.lock();
                 let cached = tokens.get_mut(id);
                 let cached = cached.filter(|cached| cached.confirmed.elapsed() < STALE_TTL);
                 let cached = cached.ok_or(problem)?;
-                (cached.is_unreachable, cached.requested) = (true, Instant::now());
+                cached.failed = Some(Instant::now());
                 Ok(Some(cached.entry.clone()))
             }
         }
@@ -152,15 +177,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_token_that_cannot_be_revalidated_expires_for_every_request() {
         // Without a node, every fetch fails.
-        let local = LocalQueues::new(Arc::default(), Arc::default(), None);
+        let local = LocalQueues::new(Arc::default(), Arc::default(), None, Default::default());
         let (cache, now) = (TokenCache::default(), Instant::now());
         cache.0.lock().insert(
             "a".to_owned(),
             Cached {
                 entry: String::new(),
-                requested: now,
                 confirmed: now,
-                is_unreachable: false,
+                failed: None,
+                lookup: Arc::default(),
             },
         );
         tokio::time::advance(STALE_TTL - TTL).await;

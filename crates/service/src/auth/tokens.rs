@@ -85,6 +85,7 @@ pub(crate) async fn create(
     };
     let value = serde_json::to_vec(&stored).map_err(|_| Problem::unexpected())?;
     replace(cx.local, &id, 0, Some(value.into())).await?;
+    tracing::info!(id, name = stored.name, rights = ?stored.rights, by = ?cx.caller, "token created");
     Ok(MadeToken {
         id,
         token: token.secret,
@@ -109,7 +110,7 @@ pub(crate) async fn delete(
         .ok_or_else(missing)?;
     match replace(cx.local, &id, version, None).await {
         Err(problem) if problem.code() == Code::Conflict => Err(missing()),
-        done => done,
+        done => done.inspect(|()| tracing::info!(id, by = ?cx.caller, "token revoked")),
     }
 }
 

@@ -155,7 +155,10 @@ pub(crate) async fn show(
         Problem::new(Code::MessageNotFound, detail)
     };
     let (view, body) = found.ok_or_else(missing)?;
-    let permit = cx.local.reserve_memory(view.body_bytes as usize).await?;
+    let permit = cx
+        .local
+        .reserve_memory(queue.as_str(), view.body_bytes as usize)
+        .await?;
     let mut message = render::message(&view, max_retries, now);
     if view.queue != queue {
         message.state = Some(MessageState::Dead);

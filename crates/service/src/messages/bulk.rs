@@ -63,11 +63,11 @@ pub(crate) async fn act(
         }
         (None, None, true) => {
             let detail = "select the messages first (POST …/selections) and check their count";
-            return Err(Problem::new(Code::SelectionNeeded, detail));
+            return Err(Problem::new(Code::SelectionNeeded, detail).with_field("selection"));
         }
         _ => {
             let detail = "specify exactly one of selection, ids and all";
-            return Err(Problem::new(Code::SelectionNeeded, detail));
+            return Err(Problem::new(Code::SelectionNeeded, detail).with_field("selection"));
         }
     };
     let done = act_on_selection(cx.local, &mut selection, &action).await?;

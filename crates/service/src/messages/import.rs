@@ -29,7 +29,7 @@ pub(crate) async fn import(
     let Request {
         path: queue, body, ..
     } = request;
-    let request = request_id(&cx.raw.headers, "import", &cx.raw.body)?;
+    let request = request_id(cx, "import", &cx.raw.body)?;
     let messages = body
         .messages
         .into_iter()

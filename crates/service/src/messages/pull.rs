@@ -9,7 +9,7 @@ use trellis_queue::managed;
 use trellis_types::{Seconds, TubeName, limits};
 
 use super::{
-    leases::{LeaseGuard, check_consumer, recheck_consumer},
+    leases::{LeaseGuard, check_consumer, lease_of, recheck_consumer, release},
     render::{self, read_body},
 };
 use crate::{
@@ -43,13 +43,16 @@ pub(crate) async fn pull(
     let pull = managed::Pull {
         tube: queue.clone(),
         max,
-        bytes_max: limits::PULLED_BYTES_MAX,
+        bytes_max: cx.local.pulled_bytes_max(),
         timeout: timeout.map(Seconds),
         wait: Some(Seconds(wait)),
         lease: true,
         only: None,
-        request: request_id(&cx.raw.headers, "pull", content.as_bytes())?,
+        request: request_id(cx, "pull", content.as_bytes())?,
     };
+    let _waiting = (wait > 0)
+        .then(|| cx.local.reserve_wait(cx.caller))
+        .transpose()?;
     let delivered = cx.local.execute(pull).await?;
     recheck_consumer(cx.local, &queue, &delivered).await?;
     let guard = LeaseGuard::new(cx.local, !delivered.is_empty());
@@ -79,7 +82,15 @@ async fn respond(
     let max_retries = view.managed.and_then(|managed| managed.policy.max_retries);
 
     let bytes: usize = delivered.iter().map(|it| it.body.bytes() as usize).sum();
-    let permit = local.reserve_memory(bytes).await?;
+    let permit = match local.reserve_memory(queue.as_str(), bytes).await {
+        Ok(permit) => permit,
+        Err(problem) => {
+            // An earlier response may have delivered the replayed ones.
+            let new = delivered.iter().filter(|it| !it.replayed);
+            release(local, queue, new.map(lease_of).collect()).await;
+            return Err(problem);
+        }
+    };
     let replayed = delivered.iter().any(|it| it.replayed);
     let mut messages = Vec::with_capacity(delivered.len());
     for Delivered { message, body, .. } in delivered {

@@ -31,7 +31,7 @@ pub(crate) async fn send(
     let Request {
         path: queue, body, ..
     } = request;
-    let request = request_id(&cx.raw.headers, "send", &cx.raw.body)?;
+    let request = request_id(cx, "send", &cx.raw.body)?;
     let messages = body.into_messages()?;
     if messages.len() > limits::MESSAGES_PER_COMMAND_MAX {
         let (found, max) = (messages.len(), limits::MESSAGES_PER_COMMAND_MAX);
@@ -64,6 +64,8 @@ fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
     let body = match (&message.body, &message.body_base64) {
         (Some(json), None) => Bytes::copy_from_slice(json.get().as_bytes()),
         (None, Some(text)) => decode_body(text)?,
+        // Generated clients write `null` for the field that they do not use.
+        (Some(json), Some(text)) if json.get() == "null" => decode_body(text)?,
         (None, None) => return Err(Problem::malformed("body", "missing field `body`")),
         (Some(_), Some(_)) => {
             let detail = "specify either body or body_base64, not both";

@@ -85,7 +85,8 @@ impl Call<'_> {
         let incoming = incoming.map_err(|error| forward_problem(group, error))?;
         let version = incoming.head().version;
         let guard = LeaseGuard::new(self.cx.local, self.id == OperationId::PullMessages);
-        let response = link::receive_response(self.cx.local, incoming).await?;
+        let queue = self.params.get("queue").unwrap_or_default();
+        let response = link::receive_response(self.cx.local, &queue, incoming).await?;
         guard.disarm();
         // A group of feature level 2 returns no body for a route that it lacks.
         if response.status() == StatusCode::NOT_FOUND

@@ -4,11 +4,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use trellis_api::{Code, Problem, RawRequest, RawResponse};
 use trellis_node::{ForwardedResponse, HttpHeader, PassedAnswer, PassedRequest, Unanswered};
 
-use crate::{
-    auth::access::Caller,
-    error::command_problem,
-    local::{LocalQueues, with_permit},
-};
+use crate::{auth::access::Caller, error::command_problem, local::LocalQueues};
 
 pub(crate) fn encode_request(caller: &Caller, raw: &RawRequest) -> PassedRequest {
     let headers = RawRequest::HEADERS
@@ -47,12 +43,15 @@ pub(crate) fn encode_response(response: RawResponse) -> PassedAnswer {
 /// Receives a response, which counts against the same memory budget as a local one.
 pub(crate) async fn receive_response(
     local: &LocalQueues,
+    queue: &str,
     incoming: ForwardedResponse,
 ) -> Result<RawResponse, Problem> {
     let head = incoming.head();
     let permit = local
-        .reserve_memory(usize::try_from(head.length).unwrap_or(usize::MAX))
-        .await?;
+        .reserve_memory(queue, usize::try_from(head.length).unwrap_or(usize::MAX))
+        .await
+        // The other group has executed the request.
+        .map_err(|_| command_problem(Unanswered::Unknown))?;
     let status = u16::try_from(head.status)
         .ok()
         .and_then(|status| StatusCode::from_u16(status).ok());
@@ -63,7 +62,7 @@ pub(crate) async fn receive_response(
         .body()
         .await
         .ok_or_else(|| command_problem(Unanswered::Unknown))?;
-    *response.body_mut() = with_permit(body, permit);
+    *response.body_mut() = permit.attach(body);
     Ok(response)
 }
 

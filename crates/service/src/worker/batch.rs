@@ -1,10 +1,10 @@
 //! Collects the messages of one batch.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep},
 };
 use trellis_api::{Problem, messages::Encoding};
 use trellis_node::{CommandError, Delivered, PullOutcome, Unanswered, Worker};
@@ -12,6 +12,7 @@ use trellis_queue::managed::{End, Pull};
 use trellis_types::{Seconds, TubeName};
 
 use crate::{
+    budget::Permit,
     error::command_problem,
     local::LocalQueues,
     messages::leases::{lease_of, settle},
@@ -19,6 +20,8 @@ use crate::{
 
 /// The total size of the bodies, unless there is only one. Many clients refuse frames above 1 MiB.
 const BATCH_BYTES_MAX: u64 = 256 * 1024;
+/// How often a batch that is not full checks for more messages.
+const FILL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before a pull is retried when there is no quorum.
 const NO_MAJORITY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -29,6 +32,7 @@ pub(super) struct Subscription {
     pub(super) size: u32,
     pub(super) fill_time: Duration,
     pub(super) encoding: Encoding,
+    pub(super) _slot: Arc<Permit>,
 }
 
 /// The next batch of a subscription.
@@ -77,7 +81,7 @@ pub(super) async fn collect(
     local: LocalQueues,
     subscription: Subscription,
     worker: Worker,
-    mut cancel: watch::Receiver<bool>,
+    cancel: watch::Receiver<bool>,
 ) -> Collected {
     let mut worker = Some(worker);
     let mut messages = loop {
@@ -98,36 +102,69 @@ pub(super) async fn collect(
         }
         sleep(NO_MAJORITY_PAUSE).await;
     };
-    if let (Ok(batch), Some(session)) = (&mut messages, worker.take()) {
-        let missing = subscription.size.saturating_sub(batch.len() as u32);
-        if missing == 0 || batch.is_empty() || subscription.fill_time.is_zero() {
-            worker = Some(session);
-        } else {
-            let _ = timeout(
-                fill_deadline(&local, &subscription, batch),
-                cancel.wait_for(|it| *it),
-            )
-            .await;
-            // The timeout must start when the worker receives the batch.
-            let extended = batch
-                .iter()
-                .map(|it| (lease_of(it), End::Extend(Seconds(0))));
-            let _ = settle(&local, &subscription.queue, extended.collect()).await;
-            let (left, rest) = pull_until(
-                session,
-                subscription.pull(missing, Some(Seconds(0))),
-                cancel,
-            )
-            .await;
-            worker = left;
-            batch.extend(classify(rest).into_iter().flatten());
-        }
+    if let Ok(batch) = &mut messages
+        && let Some(session) = worker.take()
+    {
+        worker = fill(&local, &subscription, session, batch, cancel).await;
     }
     Collected {
         subscription,
         worker,
         messages,
     }
+}
+
+/// Adds messages until the batch cannot grow or its time is up.
+async fn fill(
+    local: &LocalQueues,
+    subscription: &Subscription,
+    mut worker: Worker,
+    batch: &mut Vec<Delivered>,
+    cancel: watch::Receiver<bool>,
+) -> Option<Worker> {
+    let queue = &subscription.queue;
+    let deadline = Instant::now() + fill_deadline(local, subscription, batch);
+    let mut has_waited = false;
+    while Instant::now() < deadline && !*cancel.borrow() {
+        let Ok((concurrency, has_more)) = local.read_local(|replica| {
+            let settings = replica.machine.settings(queue);
+            let concurrency = settings.and_then(|(queue, _)| queue.policy.concurrency);
+            (
+                concurrency,
+                replica.machine.would_reserve(std::slice::from_ref(queue)),
+            )
+        }) else {
+            break;
+        };
+        let size = subscription.size.min(concurrency.unwrap_or(u32::MAX));
+        let missing = size.saturating_sub(batch.len() as u32);
+        let bytes: u64 = batch.iter().map(|it| u64::from(it.body.bytes())).sum();
+        if missing == 0 || bytes >= BATCH_BYTES_MAX {
+            break;
+        }
+        if has_more {
+            let pull = Pull {
+                bytes_max: BATCH_BYTES_MAX - bytes,
+                ..subscription.pull(missing, Some(Seconds(0)))
+            };
+            let (left, more) = pull_until(worker, pull, cancel.clone()).await;
+            worker = left?;
+            batch.extend(classify(more).into_iter().flatten());
+            if batch.len() as u32 >= size {
+                break;
+            }
+        }
+        sleep(FILL_INTERVAL.min(deadline - Instant::now())).await;
+        has_waited = true;
+    }
+    if has_waited {
+        // The timeout must start when the worker receives the batch.
+        let extended = batch
+            .iter()
+            .map(|it| (lease_of(it), End::Extend(Seconds(0))));
+        let _ = settle(local, queue, extended.collect()).await;
+    }
+    Some(worker)
 }
 
 /// Filling may use at most half of the messages' remaining timeout.

@@ -1,6 +1,6 @@
 //! The session of one worker, which receives batches from any number of queues.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{sync::watch, time::interval};
@@ -20,9 +20,10 @@ use super::{
     batch::{Collected, Stop, Subscription, collect},
     remote::{RemoteSessions, first_batch, group_of},
     shutdown::OpenSession,
-    transport::{Incoming, WorkerTransport},
+    transport::{Incoming, PING_INTERVAL, WorkerTransport},
 };
 use crate::{
+    auth::access::Caller,
     local::{LocalQueues, StateView},
     messages::{
         leases::{check_consumer, lease_of, release, settle, truncate_error},
@@ -37,8 +38,6 @@ const BATCHES_MAX: usize = 100;
 const BATCH_SIZE: u32 = 10;
 /// The limit of `max_batch_wait_ms`.
 const FILL_MS_MAX: u32 = 60_000;
-/// Proxies commonly close connections that are idle for a minute.
-const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A delivered batch that is not settled yet.
 struct Batch {
@@ -146,7 +145,7 @@ impl Session {
             (_, None, Some(queue)) => self.subscribe(queue, &frame).await.map(|()| None),
             _ => {
                 let detail = "specify `queue` to subscribe, or `batch` to report a result";
-                Err(Problem::new(Code::Malformed, detail))
+                Err(Problem::malformed("queue", detail))
             }
         };
         let (results, problem) = match done {
@@ -188,7 +187,13 @@ impl Session {
     ) -> Result<(), Problem> {
         let caller = match &frame.queue {
             Some(queue) => self.auth.consumer_of(queue).await?,
-            None => self.auth.caller().await?,
+            None if self.remote.is_authorized(&self.auth).await => self.auth.caller().await?,
+            None => {
+                return Err(Problem::new(
+                    Code::NotAllowed,
+                    "the token's permissions have changed",
+                ));
+            }
         };
         self.remote.forward(&self.local, to, &caller, text).await
     }
@@ -199,10 +204,10 @@ impl Session {
             frame.ack.is_empty() && frame.retry.is_empty() && frame.error.is_none();
         if !has_no_outcome || frame.delay_s.is_some() {
             let detail = "ack, retry, error and delay_s require `batch`";
-            return Err(Problem::new(Code::Malformed, detail));
+            return Err(Problem::malformed("batch", detail));
         }
         let queue = parse_queue("queue", queue)?;
-        self.check_access(&queue).await?;
+        let caller = self.check_access(&queue).await?;
         let max = limits::MESSAGES_PER_COMMAND_MAX as u32;
         let size = frame.max_batch_size.unwrap_or(BATCH_SIZE);
         let size = within("max_batch_size", size, 1..=max)?;
@@ -217,6 +222,7 @@ impl Session {
             size,
             fill_time: Duration::from_millis(fill_time.into()),
             encoding: frame.encoding.unwrap_or_default(),
+            _slot: Arc::new(self.local.reserve_wait(&caller)?),
         };
         let worker = self.local.worker(&subscription.pull(size, None)).await?;
         self.collect(subscription, worker);
@@ -224,9 +230,10 @@ impl Session {
     }
 
     /// Repeated for each batch, because the token or the queue's consumer may have changed.
-    async fn check_access(&mut self, queue: &TubeName) -> Result<(), Problem> {
-        self.auth.consumer_of(queue.as_str()).await?;
-        check_consumer(&self.local, queue, Kind::Function)
+    async fn check_access(&mut self, queue: &TubeName) -> Result<Caller, Problem> {
+        let caller = self.auth.consumer_of(queue.as_str()).await?;
+        check_consumer(&self.local, queue, Kind::Function)?;
+        Ok(caller)
     }
 
     fn collect(&mut self, subscription: Subscription, worker: Worker) {
@@ -249,7 +256,7 @@ impl Session {
         let queue = subscription.queue.clone();
         let problem = match (messages, worker) {
             (Ok(messages), Some(worker)) => match self.check_access(&queue).await {
-                Ok(()) => {
+                Ok(_) => {
                     return self
                         .send_batch(subscription, worker, messages, transport)
                         .await;
@@ -282,7 +289,12 @@ impl Session {
         transport: &mut impl WorkerTransport,
     ) -> bool {
         let bytes: usize = messages.iter().map(|it| it.body.bytes() as usize).sum();
-        let _permit = self.local.reserve_memory(bytes).await;
+        let queue = subscription.queue.clone();
+        let Ok(_permit) = self.local.reserve_memory(queue.as_str(), bytes).await else {
+            release(&self.local, &queue, messages.iter().map(lease_of).collect()).await;
+            self.collect(subscription, worker);
+            return true;
+        };
         let mut rendered = Vec::with_capacity(messages.len());
         let mut leases = Vec::with_capacity(messages.len());
         for Delivered { message, body, .. } in messages {
@@ -315,7 +327,6 @@ impl Session {
             return true;
         }
         self.last_batch += 1;
-        let queue = subscription.queue.clone();
         let batch = Batch {
             subscription,
             leases,
@@ -335,7 +346,7 @@ impl Session {
     async fn settle(&mut self, number: u64, frame: WorkerFrame) -> Result<Settled, Problem> {
         if frame.max_batch_size.or(frame.max_batch_wait_ms).is_some() || frame.encoding.is_some() {
             let detail = "max_batch_size, max_batch_wait_ms and encoding require `queue`";
-            return Err(Problem::new(Code::Malformed, detail));
+            return Err(Problem::malformed("queue", detail));
         }
         let max = limits::MESSAGE_DELAY_SECONDS_MAX;
         let delay = within("delay_s", frame.delay_s.unwrap_or(0), 0..=max)?;
@@ -343,6 +354,9 @@ impl Session {
             let detail = format!("this worker has no pending batch {number}");
             return Err(Problem::new(Code::MessageNotFound, detail).with_field("batch"));
         };
+        self.auth
+            .consumer_of(batch.subscription.queue.as_str())
+            .await?;
         let named = |field: &str, names: &[String]| {
             let names = names.iter().map(|name| {
                 let lease = LeaseId::parse(field, name)?;

@@ -10,6 +10,9 @@ use trellis_node::{WorkerHears, WorkerSays};
 /// A client that accepts no data for this long is disconnected.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How often a WebSocket is pinged. Proxies commonly close connections that are idle for 50 or 60 s.
+pub const PING_INTERVAL: Duration = Duration::from_secs(30);
+
 /// An event on a worker's connection.
 #[derive(Debug)]
 pub enum Incoming {

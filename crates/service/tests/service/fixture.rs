@@ -43,6 +43,7 @@ impl Group {
             Arc::new(OnceLock::from(node.clone())),
             Arc::new(OnceLock::from(push)),
             None,
+            Default::default(),
         );
         node.members().set_peer_api(Arc::new(service.clone()));
         Self { service, cluster }

@@ -31,7 +31,7 @@ fn a_pull_that_waits_for_memory_costs_no_attempt() {
         }
     };
     group.run(async {
-        let _whole_budget = local.reserve_memory(usize::MAX).await.expect("a permit");
+        let _whole_share = local.reserve_memory("q", usize::MAX).await.expect("a permit");
         let expired = async {
             wait_for_in_flight(1).await;
             wait_for_in_flight(0).await;

@@ -176,8 +176,12 @@ pub(super) async fn run(
     sent.register(&mut metrics);
     let _ = push.set(Push::start(node.clone(), settings.push.clone(), sent));
     let price = settings.api.as_ref().and_then(|api| api.price_per_million);
-    node.members()
-        .set_peer_api(Arc::new(QueueService::new(Arc::clone(&slot), push, price)));
+    node.members().set_peer_api(Arc::new(QueueService::new(
+        Arc::clone(&slot),
+        push,
+        price,
+        trellis_service::Capacity::for_memory(settings.memory_bytes_max),
+    )));
     // Set once, here.
     let _ = registry.set(metrics);
     let _ = slot.set(node.clone());
@@ -454,6 +458,11 @@ fn node_settings(settings: &Settings) -> NodeSettings {
         },
         body_bytes_max: settings.body_bytes_max,
         connections_max: settings.connections_max,
+        pending_bytes_max: memory::share(
+            settings.memory_bytes_max,
+            64,
+            trellis_types::limits::NODE_PENDING_BYTES_MAX,
+        ),
         max_downtime: settings.downtime_max,
         election_timeout_max: settings.election.1,
         ..NodeSettings::default()

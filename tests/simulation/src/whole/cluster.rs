@@ -321,7 +321,7 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
         PushMetrics::default(),
     );
     let settings = ApiSettings {
-        connections_max: usize::MAX,
+        capacity: Default::default(),
         access: AccessControl::default(),
         push: Arc::new(OnceLock::from(push.clone())),
         hosts: Vec::new(),

@@ -55,11 +55,14 @@ impl Documents {
 impl Machine {
     /// Why another document of this size would be refused now, if it would.
     pub fn new_document_refusal(&self, name: &str, value_bytes: usize) -> Option<Refusal> {
+        self.document_refusal(document_bytes(name, value_bytes), Purpose::Growth)
+    }
+
+    fn document_refusal(&self, bytes: u64, purpose: Purpose) -> Option<Refusal> {
         if self.documents.len() >= limits::DOCUMENTS_MAX {
             return Some(Refusal::TooMany);
         }
-        let bytes = document_bytes(name, value_bytes);
-        (!self.has_memory(1, bytes, Purpose::Growth)).then_some(Refusal::MemoryFull)
+        (!self.has_memory(1, bytes, purpose)).then_some(Refusal::MemoryFull)
     }
 
     pub(in super::super) fn replace_document(
@@ -75,17 +78,18 @@ impl Machine {
             return Told::Refused(Refusal::Conflict(version));
         }
         let is_new = known.is_none() && replace.value.is_some();
-        let value_bytes = replace.value.as_ref().map(Bytes::len);
-        if is_new
-            && let Some(refusal) =
-                self.new_document_refusal(&replace.name, value_bytes.unwrap_or(0))
-        {
-            return Told::Refused(refusal);
-        }
         let before = known.and_then(|id| self.documents.get(id));
         let before = before.map_or(0, stored_document_bytes);
-        let after = value_bytes.map_or(0, |bytes| document_bytes(&replace.name, bytes));
-        if !self.may_grow(before, after) {
+        let value = replace.value.as_ref();
+        let after = value.map_or(0, |value| document_bytes(&replace.name, value.len()));
+        let purpose = match replace.kind {
+            DocumentKind::Pull => Purpose::Delivery,
+            _ => Purpose::Growth,
+        };
+        if is_new && let Some(refusal) = self.document_refusal(after, purpose) {
+            return Told::Refused(refusal);
+        }
+        if !is_new && !self.may_grow(before, after) {
             return Told::Refused(Refusal::MemoryFull);
         }
         let sent = match &replace.send {

@@ -1,0 +1,114 @@
+//! An accepted HTTP connection, with the two corrections that hyper needs below it.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    sync::OwnedSemaphorePermit,
+    time::{Sleep, sleep},
+};
+use trellis_tls::ServerStream;
+
+/// How long input is discarded after the last response.
+const LINGER: Duration = Duration::from_secs(2);
+/// The original Adf client looks this header up by its exact spelling, which hyper cannot write.
+const ACCEPT_HEADER: &str = "Sec-WebSocket-Accept";
+
+pub(crate) struct Stream {
+    inner: ServerStream,
+    /// The next write is the head of a WebSocket handshake.
+    is_upgrading: Arc<AtomicBool>,
+    lingering: Option<Pin<Box<Sleep>>>,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Stream {
+    pub(crate) fn new(
+        inner: ServerStream,
+        is_upgrading: Arc<AtomicBool>,
+        slot: OwnedSemaphorePermit,
+    ) -> Self {
+        Self {
+            inner,
+            is_upgrading,
+            lingering: None,
+            _slot: slot,
+        }
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if self.is_upgrading.load(Ordering::Relaxed)
+            && let Some(head) = slices
+                .first()
+                .filter(|head| head.starts_with(b"HTTP/1.1 101"))
+            && let Ok(head) = str::from_utf8(head)
+        {
+            let head = head.replacen(&ACCEPT_HEADER.to_ascii_lowercase(), ACCEPT_HEADER, 1);
+            let written = ready!(Pin::new(&mut self.inner).poll_write(cx, head.as_bytes()));
+            self.is_upgrading.store(false, Ordering::Relaxed);
+            return Poll::Ready(written);
+        }
+        Pin::new(&mut self.inner).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    /// Closing a socket with unread input resets it, and the client would lose the refusal that explains why.
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self {
+            inner, lingering, ..
+        } = self.get_mut();
+        if lingering.is_none() {
+            ready!(Pin::new(&mut *inner).poll_shutdown(cx))?;
+        }
+        let deadline = lingering.get_or_insert_with(|| Box::pin(sleep(LINGER)));
+        let mut discarded = [0; 16 * 1024];
+        while deadline.as_mut().poll(cx).is_pending() {
+            let mut buffer = ReadBuf::new(&mut discarded);
+            let read = ready!(Pin::new(&mut *inner).poll_read(cx, &mut buffer));
+            if read.is_err() || buffer.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}

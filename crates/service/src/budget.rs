@@ -1,0 +1,172 @@
+//! Limits on what clients can make a node hold, in proportion to its memory (docs/adr/0018).
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+use trellis_types::limits;
+
+const KIB: u64 = 1024;
+const MIB: u64 = 1024 * KIB;
+
+/// A request or response up to this size is covered by the allowance of its connection.
+pub const UNBUDGETED_BYTES: usize = 4 * 1024;
+
+/// The limits of one port.
+#[derive(Clone, Copy, Debug)]
+pub struct Capacity {
+    /// The bytes of request bodies that one client may hold, and of responses that one queue may hold.
+    pub share_bytes: usize,
+    /// The long polls and subscriptions of one client.
+    pub waits: usize,
+    /// The open connections.
+    pub connections: usize,
+}
+
+impl Capacity {
+    /// The limits for a node with this much memory. A request is copied several times on its way into the log.
+    pub fn for_memory(bytes: u64) -> Self {
+        let part = |unit: u64, min: u64, max: u64| {
+            usize::try_from((bytes / unit).clamp(min, max)).unwrap_or(usize::MAX)
+        };
+        let most = limits::API_CONNECTIONS_MAX as u64;
+        Self {
+            share_bytes: part(128, 2 * MIB, 64 * MIB),
+            waits: part(128 * KIB, 256, most),
+            connections: part(256 * KIB, 256, most),
+        }
+    }
+}
+
+/// The limits of a node with ample memory.
+impl Default for Capacity {
+    fn default() -> Self {
+        Self::for_memory(u64::MAX)
+    }
+}
+
+/// A pool of units of which each owner may hold at most half, so that no single owner can exhaust it.
+#[derive(Debug)]
+pub struct Budget {
+    share: u32,
+    pool: Arc<Semaphore>,
+    owners: Mutex<HashMap<String, Weak<Semaphore>>>,
+}
+
+/// Units that return to their budget when this is dropped.
+#[derive(Debug, Default)]
+pub struct Permit(
+    #[expect(dead_code, reason = "released on drop")] Option<[OwnedSemaphorePermit; 2]>,
+);
+
+impl Budget {
+    /// A budget in which each owner may hold `share` units.
+    pub fn new(share: usize) -> Self {
+        Self {
+            share: u32::try_from(share).unwrap_or(u32::MAX),
+            pool: Arc::new(Semaphore::new(share.saturating_mul(2))),
+            owners: Mutex::default(),
+        }
+    }
+
+    /// Takes units if they are free now. More than a share counts as one share.
+    pub fn try_reserve(&self, owner: &str, units: usize) -> Option<Permit> {
+        let units = self.clamp(units);
+        let own = self.share_of(owner).try_acquire_many_owned(units).ok()?;
+        let common = Arc::clone(&self.pool).try_acquire_many_owned(units).ok()?;
+        Some(Permit(Some([own, common])))
+    }
+
+    /// As [`Self::try_reserve`], but waits up to `limit`.
+    pub async fn reserve(&self, owner: &str, units: usize, limit: Duration) -> Option<Permit> {
+        let (units, share) = (self.clamp(units), self.share_of(owner));
+        // The share comes first, so that an owner's excess never queues ahead of other owners.
+        let reserved = async {
+            let own = share.acquire_many_owned(units).await.ok()?;
+            let common = Arc::clone(&self.pool)
+                .acquire_many_owned(units)
+                .await
+                .ok()?;
+            Some(Permit(Some([own, common])))
+        };
+        timeout(limit, reserved).await.ok()?
+    }
+
+    fn clamp(&self, units: usize) -> u32 {
+        u32::try_from(units).unwrap_or(u32::MAX).min(self.share)
+    }
+
+    fn share_of(&self, owner: &str) -> Arc<Semaphore> {
+        let mut owners = self.owners.lock();
+        if let Some(share) = owners.get(owner).and_then(Weak::upgrade) {
+            return share;
+        }
+        if owners.len() == owners.capacity() {
+            owners.retain(|_, share| share.strong_count() > 0);
+            // Keeps the cost of this sweep constant per insertion.
+            let active = owners.len();
+            owners.reserve(active);
+        }
+        let share = Arc::new(Semaphore::new(self.share as usize));
+        owners.insert(owner.to_owned(), Arc::downgrade(&share));
+        share
+    }
+}
+
+impl Permit {
+    /// Holds the permit until the last reference to the bytes is dropped.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        struct Budgeted(
+            Bytes,
+            #[expect(dead_code, reason = "released on drop")] Permit,
+        );
+        impl AsRef<[u8]> for Budgeted {
+            fn as_ref(&self) -> &[u8] {
+                &self.0
+            }
+        }
+        Bytes::from_owner(Budgeted(bytes, self))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_owner_cannot_exhaust_or_block_the_pool() {
+        let (budget, limit) = (Budget::new(10), Duration::from_secs(1));
+        let whole_share = budget.try_reserve("a", usize::MAX).expect("a share");
+        let (excess, other) = tokio::join!(
+            budget.reserve("a", 10, limit),
+            budget.reserve("b", 10, limit)
+        );
+        assert!(excess.is_none() && other.is_some());
+        assert!(
+            budget.try_reserve("c", 1).is_none(),
+            "the pool is two shares"
+        );
+
+        let bytes = whole_share.attach(Bytes::from_static(b"body"));
+        assert!(budget.try_reserve("a", 1).is_none());
+        drop(bytes);
+        assert!(budget.try_reserve("a", 10).is_some());
+    }
+
+    #[test]
+    fn owners_that_hold_nothing_are_forgotten() {
+        let budget = Budget::new(1);
+        for owner in 0..10_000 {
+            assert!(budget.try_reserve(&owner.to_string(), 1).is_some());
+        }
+        assert!(budget.owners.lock().len() < 100);
+    }
+}
