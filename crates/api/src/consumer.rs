@@ -1,5 +1,7 @@
 //! The consumer of a queue.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -49,6 +51,16 @@ pub struct NewConsumer {
     )]
     #[schema(value_type = u32, required = false, maximum = 2_592_000)]
     pub outage_grace_s: Option<u32>,
+    /// For `url`: up to 16 headers, with 8 KiB in total, to send with every webhook. They replace the current ones. If
+    /// omitted, the current ones are kept. Requires feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = BTreeMap<String, String>, required = false)]
+    pub headers: Option<BTreeMap<String, String>>,
+    /// For `url`: text that precedes the message ID in `webhook-id`, such as `eu-` for `eu-msg_41`. If omitted, the
+    /// current prefix is kept; an empty string removes it. Requires feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false, max_length = 32, pattern = "^[A-Za-z0-9_-]*$")]
+    pub id_prefix: Option<String>,
 }
 
 /// The consumer of a queue.
@@ -56,7 +68,7 @@ pub struct NewConsumer {
 pub struct Consumer {
     /// How messages are delivered.
     pub kind: ConsumerKind,
-    /// The receiver's URL.
+    /// The receiver's URL. Its query is shown only to callers with the `admin` permission on the queue.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schema(required = false)]
     pub url: String,
@@ -72,6 +84,14 @@ pub struct Consumer {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u32, required = false)]
     pub outage_grace_s: Option<u32>,
+    /// The names of the custom headers. Their values are never returned.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub headers: Vec<String>,
+    /// The text that precedes the message ID in `webhook-id`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub id_prefix: Option<String>,
     /// The latest error of this node's deliveries, while none of them succeeds.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]

@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use trellis_types::{GroupId, SCHEDULE_QUEUE_PREFIX, TubeName};
+use trellis_types::{GroupId, SCHEDULE_QUEUE_PREFIX, TubeName, limits};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::{
     error::Problem,
-    fields::{integer, parse_queue, present},
+    fields::{integer, present},
     operation::PathParams,
     raw::Params,
 };
@@ -31,13 +31,22 @@ impl PathParams for ScheduleName {
 
 /// The queue of a schedule that sends to a URL.
 pub fn own_queue(name: &str) -> Result<TubeName, Problem> {
-    if name.is_empty() {
-        return Err(Problem::malformed(
-            "schedule",
-            "the schedule name must not be empty",
-        ));
-    }
-    parse_queue("schedule", &format!("{SCHEDULE_QUEUE_PREFIX}{name}"))
+    let queue = TubeName::parse(format!("{SCHEDULE_QUEUE_PREFIX}{name}").as_bytes());
+    let max = limits::TUBE_NAME_BYTES_MAX - SCHEDULE_QUEUE_PREFIX.len();
+    let detail = match queue {
+        _ if name.is_empty() => "the schedule name must not be empty".to_owned(),
+        Ok(queue) => return Ok(queue),
+        Err(_) if name.len() > max => {
+            format!(
+                "a schedule name must not exceed {max} bytes, but this one has {}",
+                name.len()
+            )
+        }
+        Err(_) => {
+            "a schedule name may contain only letters, digits and - + / ; . $ _ ( )".to_owned()
+        }
+    };
+    Err(Problem::malformed("schedule", detail))
 }
 
 /// A schedule to create or replace.
@@ -52,7 +61,8 @@ pub struct NewSchedule {
     )]
     #[schema(value_type = String, required = false, max_length = 200)]
     pub cron: Option<String>,
-    /// The time zone of `cron`, such as `Europe/Berlin`. Default: the node's `schedule_zone`, normally UTC.
+    /// The time zone of `cron`, or of an `at` without an offset, such as `Europe/Berlin`. The default for `cron` is the
+    /// node's `schedule_zone`, normally UTC.
     #[serde(
         default,
         deserialize_with = "present",
@@ -149,6 +159,14 @@ pub struct Schedule {
     pub paused: bool,
     /// The next run times. Empty if the schedule is finished or paused.
     pub next: Vec<String>,
+    /// The same times with the UTC offset of `zone`. Omitted if the zone is UTC.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub next_local: Vec<String>,
+    /// Probable mistakes in the schedule.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub warnings: Vec<String>,
     /// The time of the last run.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, format = DateTime)]

@@ -28,7 +28,9 @@ pub use outgoing::Outgoing;
 pub use schedule::{
     BadTiming, Last, Missed, OWN_QUEUE_PREFIX, Outcomes, Schedule, Template, Timing,
 };
-pub use webhook::{AddressRefused, Secret, Transport, UrlPolicy};
+pub use webhook::{
+    AddressRefused, Headers, Secret, Transport, UrlPolicy, url_origin, url_without_credentials,
+};
 
 /// How long a name may take that is looked up before anything is sent there.
 const LOOKUP_WITHIN: Duration = Duration::from_secs(5);
@@ -40,6 +42,8 @@ pub struct PushSettings {
     pub guard: UrlPolicy,
     /// The time zone of schedules that name none.
     pub zone: String,
+    /// The memory of the node, which limits the webhooks and scheduled messages in flight.
+    pub memory_bytes: u64,
 }
 
 /// What this node sends by itself. Clones are the same.
@@ -50,7 +54,7 @@ struct Inner {
     node: Node,
     settings: PushSettings,
     lookup: Lookup,
-    /// None if this machine trusts nobody on the internet.
+    /// `None` if the HTTP client could not be created.
     dispatcher: Option<Dispatcher>,
     stop: watch::Sender<bool>,
     tasks: TaskTracker,
@@ -83,7 +87,12 @@ impl Push {
             None => Sender::new(settings.guard.clone(), &lookup),
         };
         let dispatcher = match sender {
-            Ok(sender) => Some(Dispatcher::new(node.clone(), sender, metrics)),
+            Ok(sender) => Some(Dispatcher::new(
+                node.clone(),
+                sender,
+                metrics,
+                settings.memory_bytes,
+            )),
             Err(error) => {
                 tracing::warn!(error, "webhooks are disabled on this node");
                 None
@@ -92,7 +101,7 @@ impl Push {
         if let Some(dispatcher) = &dispatcher {
             drop(tasks.spawn(dispatcher.clone().run(stopped.clone())));
         }
-        drop(tasks.spawn(schedule::run(node.clone(), stopped)));
+        drop(tasks.spawn(schedule::run(node.clone(), settings.memory_bytes, stopped)));
         Self(Arc::new(Inner {
             node,
             settings,
@@ -192,6 +201,15 @@ impl Push {
         request: Option<Request>,
     ) -> Result<Option<Sent>, CommandError> {
         schedule::send_now(self.0.node.core(), name, version, schedule, request).await
+    }
+
+    /// Moves the [`Schedule::pending_url`] of a schedule, if it has one, to its queue.
+    ///
+    /// # Errors
+    ///
+    /// [`CommandError`]
+    pub async fn finish_url_change(&self, name: &str) -> Result<(), CommandError> {
+        schedule::finish_url_change(self.0.node.core(), name).await
     }
 
     /// Seconds since 1970, by the clocks of most nodes.

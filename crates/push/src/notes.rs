@@ -6,7 +6,7 @@ use trellis_node::{CommandError, Core};
 use trellis_queue::managed::SetQueue;
 use trellis_types::TubeName;
 
-use crate::webhook::{Endpoint, Secret};
+use crate::webhook::{Endpoint, Headers, Secret};
 
 /// Seconds for which an outage costs no retries unless the consumer says otherwise.
 const OUTAGE_GRACE_DEFAULT: u32 = 24 * 3_600;
@@ -44,6 +44,15 @@ pub struct Consumer {
     /// See [`Self::outage_grace`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage_grace_s: Option<u32>,
+    /// Sent with every webhook. Requires feature level 3.
+    #[serde(default, skip_serializing_if = "Headers::is_empty")]
+    pub headers: Headers,
+    /// Precedes the message ID in `webhook-id`. Requires feature level 3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub id_prefix: String,
+    /// The queue had no concurrency limit, and got the default one when this webhook was set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub added_concurrency: bool,
     #[serde(flatten)]
     others: Map<String, Value>,
 }
@@ -78,6 +87,9 @@ impl Consumer {
             stopped: None,
             version: 0,
             outage_grace_s: None,
+            headers: Headers::default(),
+            id_prefix: String::new(),
+            added_concurrency: false,
             others: Map::new(),
         }
     }

@@ -6,7 +6,7 @@
 
 use trellis_types::TubeName;
 
-use crate::{Consumer, Kind, Last, Missed, Notes, Schedule, Secret, Template, Timing};
+use crate::{Consumer, Headers, Kind, Last, Missed, Notes, Schedule, Secret, Template, Timing};
 
 fn secret() -> Secret {
     Secret::parse("whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA").expect("a valid secret")
@@ -87,7 +87,6 @@ fn a_paused_cron_schedule_with_missed_runs() {
         sent: false,
         missed: 2,
         totals: None,
-        request: None,
     });
     let json = concat!(
         r#"{"timing":{"cron":"0 * * * *","zone":"UTC"},"queue":"default","#,
@@ -113,7 +112,6 @@ fn a_one_time_schedule_before_and_after_its_run() {
         sent: true,
         missed: 0,
         totals: None,
-        request: None,
     });
     let json = concat!(
         r#"{"timing":{"at":60},"queue":"default","message":{"body":"aGk/Pz8=","priority":7},"#,
@@ -136,4 +134,26 @@ fn fields_added_after_release_1f0abf3() {
     let json = r#"{"due":60,"at":61,"sent":true,"totals":{"done":3,"failed":4}}"#;
     let last: Last = serde_json::from_str(json).expect("JSON");
     assert_eq!(serde_json::to_string(&last).expect("JSON"), json);
+}
+
+#[test]
+fn webhook_options_added_after_release_1f0abf3() {
+    let mut consumer = Consumer::new(Kind::Url);
+    let given = [("X-Key".to_owned(), "1".to_owned())].into();
+    consumer.headers = Headers::parse(&given).expect("valid headers");
+    consumer.id_prefix = "eu-".to_owned();
+    consumer.added_concurrency = true;
+    let json = r#"{"consumer":{"kind":"url","headers":{"x-key":"1"},"id_prefix":"eu-","added_concurrency":true}}"#;
+    assert_notes(&notes_with(consumer), json);
+}
+
+#[test]
+fn a_pending_url_added_after_release_1f0abf3() {
+    let mut schedule = schedule_with(Timing::At { at: 60 }, Missed::Once);
+    schedule.pending_url = Some("https://hooks.example/in".to_owned());
+    let json = concat!(
+        r#"{"timing":{"at":60},"queue":"default","message":{"body":"aGk/Pz8=","priority":7},"#,
+        r#""missed":"once","next":60,"pending_url":"https://hooks.example/in"}"#,
+    );
+    assert_schedule(&schedule, json);
 }

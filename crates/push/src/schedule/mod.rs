@@ -3,9 +3,11 @@
 //! A schedule is a document. It says when it is due next, and only who names its present version can replace it: so of two
 //! leaders that find it due one sends the message, and the other hears that it was sent.
 
+mod cron_syntax;
 mod own_queues;
 mod scheduler;
 mod timing;
+mod url_change;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -20,6 +22,7 @@ use trellis_types::{Priority, TubeName};
 pub use own_queues::OWN_QUEUE_PREFIX;
 pub(crate) use scheduler::{run, send_now};
 pub use timing::{BadTiming, Timing};
+pub(crate) use url_change::finish_url_change;
 
 /// A schedule, as it is kept. What a newer release wrote stays.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,6 +44,9 @@ pub struct Schedule {
     /// What became of the last time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Last>,
+    /// A URL that was saved with this schedule and has not been set on its queue yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_url: Option<String>,
     #[serde(flatten)]
     others: Map<String, Value>,
 }
@@ -80,9 +86,6 @@ pub struct Last {
     /// The totals of its queue just before the message was sent, which show later what became of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<Outcomes>,
-    /// The idempotent request of a manual run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub request: Option<[u64; 2]>,
 }
 
 /// How many deliveries of a queue have succeeded and failed.
@@ -135,6 +138,7 @@ impl Schedule {
             paused: false,
             next,
             last: None,
+            pending_url: None,
             others: Map::new(),
         })
     }

@@ -7,7 +7,10 @@ use tokio::{sync::watch, time::Instant};
 use trellis_node::{CommandError, Core, Node};
 use trellis_queue::managed::{DocumentKind, Refusal, ReplaceDocument, Request, Send, Sent};
 
-use super::{Last, Missed, Schedule, Timing, own_queues::UnusedQueues, timing::CRON_BYTES_MAX};
+use super::{
+    Last, Missed, Schedule, Template, Timing, finish_url_change, own_queues::UnusedQueues,
+    timing::CRON_BYTES_MAX,
+};
 use crate::outgoing::{self, Outgoing};
 
 /// Between two looks at what schedules there are.
@@ -27,11 +30,14 @@ const AHEAD_MAX: i64 = 24 * 3_600;
 /// Times that are counted as missed.
 const MISSED_MAX: u32 = 10_000;
 /// Messages that are sent at the same time.
-const AT_ONCE: usize = 256;
+const AT_ONCE: u64 = 256;
+/// The node's memory for each of them. The largest takes about 1/32 of this while it is sent.
+const MEMORY_PER_MESSAGE: u64 = 4 << 20;
 
 /// A schedule as this node knows it.
 struct Known {
     version: u64,
+    /// Without its message, which is read from the document when it is needed.
     schedule: Schedule,
     not_before: Option<Instant>,
 }
@@ -44,7 +50,8 @@ struct Step {
 }
 
 /// Works whenever this node leads, until `stop`.
-pub(crate) async fn run(node: Node, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver<bool>) {
+    let at_once = (memory_bytes / MEMORY_PER_MESSAGE).clamp(1, AT_ONCE) as usize;
     let core = node.core().clone();
     let mut known: BTreeMap<String, Known> = BTreeMap::new();
     let mut times_seen = Instant::now();
@@ -74,7 +81,7 @@ pub(crate) async fn run(node: Node, mut stop: watch::Receiver<bool>) {
                 let left = u64::try_from(left).unwrap_or_default().max(5);
                 pause = pause.min(Duration::from_millis(left));
             } else {
-                take(&core, &mut known, steps).await;
+                take(&core, &mut known, steps, at_once).await;
                 continue;
             }
         }
@@ -109,7 +116,10 @@ fn read(core: &Core, known: &mut BTreeMap<String, Known>) {
             None => before.remove(&name),
             Some(value) => Schedule::read(&value).map(|schedule| Known {
                 version,
-                schedule,
+                schedule: Schedule {
+                    message: Template::default(),
+                    ..schedule
+                },
                 not_before: None,
             }),
         };
@@ -127,7 +137,13 @@ fn steps(known: &BTreeMap<String, Known>, now: i64, times: bool) -> Vec<(String,
         if known.not_before.is_some_and(|from| Instant::now() < from) {
             continue;
         }
-        if is_over(schedule, now) {
+        if schedule.pending_url.is_some() {
+            let step = Step {
+                schedule: schedule.clone(),
+                sends: false,
+            };
+            steps.push((name.clone(), Some(step)));
+        } else if is_over(schedule, now) {
             steps.push((name.clone(), None));
         } else if let Some(step) = due(schedule, now) {
             steps.push((name.clone(), Some(step)));
@@ -186,7 +202,6 @@ fn due(schedule: &Schedule, now: i64) -> Option<Step> {
         sent: sends,
         missed,
         totals: None,
-        request: None,
     };
     Some(Step {
         schedule: Schedule {
@@ -221,6 +236,7 @@ async fn take(
     core: &Core,
     known: &mut BTreeMap<String, Known>,
     steps: Vec<(String, Option<Step>)>,
+    at_once: usize,
 ) {
     let versions = steps.into_iter().filter_map(|(name, step)| {
         let version = known.get(&name)?.version;
@@ -228,30 +244,12 @@ async fn take(
     });
     let versions: Vec<_> = versions.collect();
     let results = stream::iter(versions)
-        .map(|(name, version, mut step)| async move {
-            if let Some(Step {
-                schedule,
-                sends: true,
-            }) = &mut step
-            {
-                let totals = core.look(|machine| schedule.outcomes(machine)).flatten();
-                schedule.last = schedule.last.take().map(|last| Last { totals, ..last });
-            }
+        .map(|(name, version, step)| async move {
             let sends = step.as_ref().is_some_and(|step| step.sends);
-            let replace = ReplaceDocument {
-                kind: DocumentKind::Schedule,
-                name: name.clone(),
-                version,
-                value: step.as_ref().map(|step| step.schedule.to_bytes()),
-                send: match &step {
-                    Some(step) if step.sends => step.schedule.send(),
-                    _ => None,
-                },
-            };
-            let done = core.execute(replace).await;
+            let done = write(core, &name, version, step).await;
             (name, sends, done)
         })
-        .buffer_unordered(AT_ONCE);
+        .buffer_unordered(at_once);
     let results: Vec<_> = results.collect().await;
     for (name, sends, done) in results {
         let refused = match done {
@@ -276,6 +274,46 @@ async fn take(
     }
 }
 
+/// Writes a step to the document of this version. `None` deletes the schedule.
+async fn write(
+    core: &Core,
+    name: &str,
+    version: u64,
+    step: Option<Step>,
+) -> Result<(), CommandError> {
+    let (value, send) = match step {
+        None => (None, None),
+        Some(step) if step.schedule.pending_url.is_some() => {
+            return finish_url_change(core, name).await;
+        }
+        Some(Step {
+            mut schedule,
+            sends,
+        }) => {
+            let stored = core.look(|machine| {
+                let document = machine.document(DocumentKind::Schedule, name)?;
+                (document.version == version).then(|| document.value.clone())
+            });
+            let stored = stored.flatten().and_then(|value| Schedule::read(&value));
+            schedule.message = stored.ok_or(Refusal::Conflict(version))?.message;
+            if sends {
+                let totals = core.look(|machine| schedule.outcomes(machine)).flatten();
+                schedule.last = schedule.last.take().map(|last| Last { totals, ..last });
+            }
+            let send = sends.then(|| schedule.send()).flatten();
+            (Some(schedule.to_bytes()), send)
+        }
+    };
+    let replace = ReplaceDocument {
+        kind: DocumentKind::Schedule,
+        name: name.to_owned(),
+        version,
+        value,
+        send,
+    };
+    core.execute(replace).await.map(drop)
+}
+
 /// Sends the message of a schedule now, and leaves its times as they are.
 pub(crate) async fn send_now(
     core: &Core,
@@ -292,18 +330,18 @@ pub(crate) async fn send_now(
         sent: true,
         missed: 0,
         totals: core.look(|machine| schedule.outcomes(machine)).flatten(),
-        request: request.map(|it| it.hash),
     };
-    // A retry sends nothing, so it must not replace the record of the run.
-    let is_same_run = |first: &Last| {
-        last.request.is_some()
-            && first.request == last.request
-            && first.at.abs_diff(now) <= trellis_types::limits::IDEMPOTENCY_WINDOW_MS / 1_000
-    };
-    let last = schedule.last.clone().filter(is_same_run).unwrap_or(last);
-    let schedule = Schedule {
-        last: Some(last),
-        ..schedule
+    // A retry sends nothing, so it must not replace the record of the latest run.
+    let is_retry = core.look(|machine| {
+        send.as_ref()
+            .is_some_and(|send| machine.is_repeated_send(send))
+    });
+    let schedule = match is_retry {
+        Some(true) => schedule,
+        _ => Schedule {
+            last: Some(last),
+            ..schedule
+        },
     };
     let replace = ReplaceDocument {
         kind: DocumentKind::Schedule,
@@ -320,7 +358,6 @@ mod tests {
     use trellis_types::TubeName;
 
     use super::*;
-    use crate::schedule::Template;
 
     const MINUTE: i64 = 60;
 

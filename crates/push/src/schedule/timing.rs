@@ -7,9 +7,12 @@ use croner::{
 };
 use jiff::{
     Timestamp,
+    civil::DateTime,
     tz::{TimeZone, TimeZoneDatabase},
 };
 use serde::{Deserialize, Serialize};
+
+use super::cron_syntax;
 
 /// When a schedule is due.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +48,9 @@ pub enum BadTiming {
     #[error("unknown time zone {0:?}; expected a name such as Europe/Berlin or UTC")]
     Zone(String),
     /// It can't be read.
-    #[error("invalid time {0:?}; expected a value such as 2027-01-04T09:00:00Z")]
+    #[error(
+        "invalid time {0:?}; expected a value such as 2027-01-04T09:00:00Z, or 2027-01-04T09:00 with a time zone"
+    )]
     At(String),
 }
 
@@ -53,18 +58,24 @@ pub enum BadTiming {
 pub(super) const CRON_BYTES_MAX: usize = 200;
 
 impl Timing {
-    /// A cron expression, read in `zone`.
+    /// A cron expression, read in `zone` unless it starts with `CRON_TZ=`.
     ///
     /// # Errors
     ///
     /// [`BadTiming`]
     pub fn cron(cron: &str, zone: &str) -> Result<Self, BadTiming> {
-        let zone = zone_of(zone)?;
+        let (own_zone, cron) = cron_syntax::split_zone(cron);
+        let zone = zone_of(own_zone.unwrap_or(zone))?;
         let words: Vec<&str> = cron.split_whitespace().collect();
         let cron = words.join(" ");
         if cron.len() > CRON_BYTES_MAX {
             return Err(BadTiming::TooLong(cron.len()));
         }
+        // An expression that is valid as written is never rewritten, so it keeps its times.
+        let cron = match parse(&cron) {
+            Ok(_) => cron,
+            Err(_) => normalize(cron)?,
+        };
         let timing = Self::Cron {
             cron,
             zone: zone.iana_name().unwrap_or("UTC").to_owned(),
@@ -81,6 +92,41 @@ impl Timing {
     pub fn at(text: &str) -> Result<Self, BadTiming> {
         let at = Timestamp::from_str(text.trim()).map_err(|_| BadTiming::At(text.to_owned()))?;
         Ok(Self::At { at: at.as_second() })
+    }
+
+    /// A date and time without an offset, read in `zone`. A time that occurs twice means the first occurrence, and
+    /// one that a clock change skips is moved forward by the length of the gap.
+    ///
+    /// # Errors
+    ///
+    /// [`BadTiming`]
+    pub fn at_local(text: &str, zone: &str) -> Result<Self, BadTiming> {
+        let zone = zone_of(zone)?;
+        // The parser would ignore a zone in brackets.
+        let local = DateTime::from_str(text.trim())
+            .ok()
+            .filter(|_| !text.contains('['));
+        let at = local.and_then(|local| zone.to_timestamp(local).ok());
+        let at = at.ok_or_else(|| BadTiming::At(text.to_owned()))?;
+        Ok(Self::At { at: at.as_second() })
+    }
+
+    /// Describes the parts of the expression that are probably mistakes.
+    pub fn warnings(&self) -> Vec<String> {
+        match self {
+            Self::Cron { cron, .. } if cron.len() <= CRON_BYTES_MAX => cron_syntax::warnings(cron),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Formats a Unix time with the offset of the schedule's zone. Returns `None` for UTC and one-time schedules.
+    pub fn local_time(&self, second: i64) -> Option<String> {
+        let zone = match self {
+            Self::Cron { zone, .. } if zone != "UTC" => zone_of(zone).ok()?,
+            _ => return None,
+        };
+        let time = Timestamp::from_second(second).ok()?;
+        Some(time.display_with_offset(zone.to_offset(time)).to_string())
     }
 
     /// The first time after `now`; `None` if there is none any more.
@@ -105,6 +151,19 @@ impl Timing {
             Err(CronError::TimeSearchLimitExceeded) => Err(never()),
             Err(error) => Err(BadTiming::Cron(cron.clone(), error.to_string())),
         }
+    }
+}
+
+/// Rewrites an expression that the parser refuses. Errors quote it as it was written.
+fn normalize(cron: String) -> Result<String, BadTiming> {
+    let Some(normal) = cron_syntax::normalize(&cron) else {
+        let expected = "expected five fields (minute, hour, day of month, month, day of week) such as */5 * * * *, or one of @hourly, @daily, @weekly, @monthly and @yearly";
+        return Err(BadTiming::Cron(cron, expected.to_owned()));
+    };
+    match parse(&normal) {
+        Err(BadTiming::Cron(_, why)) => Err(BadTiming::Cron(cron, why)),
+        _ if normal.len() > CRON_BYTES_MAX => Err(BadTiming::TooLong(normal.len())),
+        _ => Ok(normal),
     }
 }
 
@@ -258,6 +317,20 @@ mod tests {
         assert!(Timing::at("tomorrow").is_err());
         let daily = Timing::cron("@daily", "europe/berlin").expect("a time");
         assert!(matches!(daily, Timing::Cron { zone, .. } if zone == "Europe/Berlin"));
+    }
+
+    #[test]
+    fn local_times_use_the_offset_of_their_date() {
+        let at = second("2027-07-04T07:00:00Z");
+        assert_eq!(
+            Timing::at_local("2027-07-04 09:00", "Europe/Berlin"),
+            Ok(Timing::At { at })
+        );
+        let daily = Timing::cron("0 9 * * *", "Europe/Berlin").expect("a time");
+        assert_eq!(
+            daily.local_time(at).as_deref(),
+            Some("2027-07-04T09:00:00+02:00")
+        );
     }
 
     #[test]

@@ -6,7 +6,7 @@ use reqwest::Url;
 use trellis_queue::managed::Queue;
 use trellis_types::Seconds;
 
-use super::secret::Secret;
+use super::{headers::Headers, secret::Secret};
 use crate::notes::{Consumer, Kind, Notes};
 
 /// One version of a webhook consumer. The URL is part of it because older releases set no version.
@@ -34,6 +34,8 @@ impl Endpoint {
 pub(crate) struct WebhookConfig {
     pub(crate) endpoint: Endpoint,
     pub(crate) secrets: Vec<Secret>,
+    pub(crate) headers: Headers,
+    pub(crate) id_prefix: String,
     /// The request timeout.
     pub(crate) timeout: Seconds,
     pub(crate) ordered: bool,
@@ -47,6 +49,8 @@ impl WebhookConfig {
             endpoint: Endpoint::of(&consumer)?,
             outage_grace: Duration::from_secs(consumer.outage_grace().into()),
             secrets: consumer.secrets,
+            headers: consumer.headers,
+            id_prefix: consumer.id_prefix,
             timeout: queue.policy.processing_timeout,
             ordered: queue.policy.per_key.ordered,
         })

@@ -1,6 +1,10 @@
 //! Sends one webhook request and classifies the response.
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{
+    error::Error,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -10,6 +14,8 @@ use trellis_types::{JobId, TubeName, limits};
 
 use super::{
     breaker::FailureKind,
+    headers::Headers,
+    redact,
     secret::{Secret, sign},
     url_policy::{AddressRefused, Lookup, PolicyResolver, UrlPolicy},
 };
@@ -23,6 +29,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_MAX: usize = 8;
 /// The maximum number of bytes read from a response body.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// The number of bytes kept from a response body. It exceeds the length of an error, so that a secret is still
+/// whole when it is redacted.
+const RESPONSE_BYTES_KEPT: usize = 9 * 1024;
+/// How long the body of a successful response is read, so that the connection can be reused. It might never end.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// The upper limit for `Retry-After`, in seconds.
 const RETRY_AFTER_SECONDS_MAX: u64 = 12 * 3_600;
 
@@ -75,6 +86,8 @@ pub(crate) struct WebhookRequest {
     pub(crate) body: Bytes,
     pub(crate) url: Url,
     pub(crate) secrets: Vec<Secret>,
+    pub(crate) headers: Headers,
+    pub(crate) id_prefix: String,
     /// The request timeout.
     pub(crate) timeout: Duration,
     /// The current Unix time in seconds.
@@ -107,7 +120,13 @@ pub(crate) enum DeliveryOutcome {
 
 impl Sender {
     pub(crate) fn new(policy: UrlPolicy, lookup: &Lookup) -> Result<Self, String> {
-        let tls = trellis_tls::outgoing()?;
+        let tls = trellis_tls::outgoing().or_else(|error| {
+            tracing::warn!(
+                error,
+                "no trusted CA certificates; HTTPS webhooks will fail until you install ca-certificates or set SSL_CERT_FILE, and restart the node"
+            );
+            trellis_tls::outgoing_without_roots()
+        })?;
         let client = |plain: bool, connect: Duration| -> Result<Client, String> {
             let resolver = PolicyResolver {
                 policy: policy.clone(),
@@ -154,13 +173,17 @@ impl Sender {
         if let Err(refused) = self.policy.check(webhook.url.as_str()) {
             return DeliveryOutcome::Refused(refused.to_string());
         }
-        let id = format!("msg_{}", webhook.job);
+        let id = format!("{}msg_{}", webhook.id_prefix, webhook.job);
         let kind = match serde_json::from_slice::<serde::de::IgnoredAny>(&webhook.body) {
             Ok(_) => "application/json",
             Err(_) => "application/octet-stream",
         };
         let signature = sign(&webhook.secrets, &id, webhook.now, &webhook.body);
-        let request = http::Request::post(webhook.url.as_str())
+        let mut request = http::Request::post(webhook.url.as_str());
+        for (name, value) in webhook.headers.iter() {
+            request = request.header(name, value);
+        }
+        let request = request
             .header(header::CONTENT_TYPE, kind)
             .header("webhook-id", id)
             .header("webhook-timestamp", webhook.now)
@@ -177,12 +200,12 @@ impl Sender {
         let exchange = async {
             let response = self.route.execute(request, webhook.timeout).await?;
             let (status, headers) = (response.status(), response.headers().clone());
-            // The body of a successful response is not needed and might never end.
-            let text = match status.is_success() {
-                true => Vec::new(),
-                false => read_body_prefix(response).await,
+            // A success must not become a timeout because its body is slow.
+            let (body, unread) = match status.is_success() {
+                true => (Vec::new(), Some(response)),
+                false => (read_body_prefix(response).await, None),
             };
-            Ok((status, headers, text))
+            Ok((status, headers, body, unread))
         };
         match tokio::time::timeout(webhook.timeout, exchange).await {
             Err(_) => DeliveryOutcome::Failed {
@@ -191,8 +214,18 @@ impl Sender {
                 kind: FailureKind::ServerError,
             },
             Ok(Err(error)) => classify_error(&error),
-            Ok(Ok((status, headers, text))) => {
+            Ok(Ok((status, headers, body, unread))) => {
+                if let Some(response) = unread {
+                    let _ = tokio::time::timeout(DRAIN_TIMEOUT, read_body_prefix(response)).await;
+                }
                 let header = |name: &str| headers.get(name)?.to_str().ok();
+                let text = match header("location").filter(|_| status.is_redirection()) {
+                    Some(location) => format!(
+                        "redirects are not followed; Location: {}",
+                        redact::url_without_credentials(location)
+                    ),
+                    None => redact::response_text(&body, &webhook.url, &webhook.headers),
+                };
                 classify_response(
                     status,
                     header("retry-after"),
@@ -210,7 +243,7 @@ fn classify_response(
     status: StatusCode,
     retry_after: Option<&str>,
     retry: Option<&str>,
-    text: &[u8],
+    text: &str,
     now: u64,
 ) -> DeliveryOutcome {
     if status.is_success() {
@@ -219,11 +252,7 @@ fn classify_response(
     if status == StatusCode::GONE {
         return DeliveryOutcome::Gone;
     }
-    let error = to_error_line(&format!(
-        "HTTP {}: {}",
-        status.as_u16(),
-        String::from_utf8_lossy(text)
-    ));
+    let error = to_error_line(&format!("HTTP {}: {text}", status.as_u16()));
     if retry.is_some_and(|retry| retry.trim().eq_ignore_ascii_case("no")) {
         return DeliveryOutcome::Rejected { error };
     }
@@ -243,12 +272,20 @@ fn parse_retry_after(text: &str, now: u64) -> Option<Duration> {
     let text = text.trim();
     let seconds = match text.parse::<u64>() {
         Ok(seconds) => seconds,
-        Err(_) => {
-            let date = DateTimeParser::new().parse_timestamp(text).ok()?;
-            u64::try_from(date.as_second()).ok()?.saturating_sub(now)
-        }
+        Err(_) => parse_date(text)?.saturating_sub(now),
     };
     Some(Duration::from_secs(seconds.min(RETRY_AFTER_SECONDS_MAX)))
+}
+
+/// Parses the three date formats of HTTP, and email dates, which may have a numeric offset. Returns Unix time.
+fn parse_date(text: &str) -> Option<u64> {
+    match httpdate::parse_http_date(text) {
+        Ok(date) => Some(date.duration_since(UNIX_EPOCH).ok()?.as_secs()),
+        Err(_) => {
+            let date = DateTimeParser::new().parse_timestamp(text).ok()?;
+            u64::try_from(date.as_second()).ok()
+        }
+    }
 }
 
 fn classify_error(error: &reqwest::Error) -> DeliveryOutcome {
@@ -282,11 +319,43 @@ fn describe_error(error: &reqwest::Error) -> String {
     };
     match std::ptr::addr_eq(last, error) {
         true => what.to_owned(),
-        false => format!("{what}: {last}"),
+        false => {
+            let cause = last.to_string();
+            format!(
+                "{what}: {}",
+                explain_certificate_error(&cause).unwrap_or(&cause)
+            )
+        }
     }
 }
 
-/// Returns as much of the body as fits in an error message. The rest is drained, up to a limit, so that the
+/// Explains the certificate errors that the TLS library reports only by an identifier.
+fn explain_certificate_error(cause: &str) -> Option<&'static str> {
+    let explanations = [
+        (
+            "UnknownIssuer",
+            "the receiver's certificate is not issued by a trusted CA, or its chain is incomplete; install ca-certificates or add the CA to SSL_CERT_FILE",
+        ),
+        (
+            "CaUsedAsEndEntity",
+            "the receiver uses a CA certificate as its server certificate; create a self-signed certificate with basicConstraints=CA:FALSE and add it to SSL_CERT_FILE",
+        ),
+        (
+            "UnsupportedCertVersion",
+            "the receiver's certificate is not X.509 version 3; issue it again with a subjectAltName",
+        ),
+        (
+            "BadSignature",
+            "the signature of the receiver's certificate does not match the trusted CA of that name",
+        ),
+    ];
+    let found = explanations
+        .into_iter()
+        .find(|(name, _)| cause.contains(*name));
+    found.map(|(_, explanation)| explanation)
+}
+
+/// Returns the start of the body, for an error message. The rest is drained, up to a limit, so that the
 /// connection can be reused.
 async fn read_body_prefix(mut response: Response) -> Vec<u8> {
     let mut text = Vec::new();
@@ -295,7 +364,7 @@ async fn read_body_prefix(mut response: Response) -> Vec<u8> {
         && let Ok(Some(part)) = response.chunk().await
     {
         read = read.saturating_add(part.len());
-        let remaining = limits::ERROR_BYTES_MAX.saturating_sub(text.len());
+        let remaining = RESPONSE_BYTES_KEPT.saturating_sub(text.len());
         text.extend(part.iter().take(remaining));
     }
     text
@@ -327,7 +396,7 @@ mod tests {
 
     fn classify(status: u16, retry_after: Option<&str>, retry: Option<&str>) -> DeliveryOutcome {
         let status = StatusCode::from_u16(status).expect("a status");
-        classify_response(status, retry_after, retry, b"what\nis wrong", 784_111_777)
+        classify_response(status, retry_after, retry, "what\nis wrong", 784_111_777)
     }
 
     #[test]
@@ -363,6 +432,9 @@ mod tests {
         assert_eq!(pause("99999999"), Some(RETRY_AFTER_SECONDS_MAX));
         assert_eq!(pause("Sun, 06 Nov 1994 08:50:37 GMT"), Some(60));
         assert_eq!(pause("Sun, 06 Nov 1994 08:00:00 GMT"), Some(0));
+        assert_eq!(pause("Sunday, 06-Nov-94 08:50:37 GMT"), Some(60));
+        assert_eq!(pause("Sun Nov  6 08:50:37 1994"), Some(60));
+        assert_eq!(pause("Sun, 06 Nov 1994 09:50:37 +0100"), Some(60));
         assert_eq!(pause("soon"), None);
     }
 
@@ -373,6 +445,81 @@ mod tests {
         assert!(short.len() <= limits::ERROR_BYTES_MAX && short.starts_with("ä ä"));
     }
 
+    #[test]
+    fn certificate_errors_are_explained() {
+        let cause = "invalid peer certificate: Other(OtherError(CaUsedAsEndEntity))";
+        assert!(explain_certificate_error(cause).is_some_and(|text| text.contains("CA:FALSE")));
+        assert_eq!(explain_certificate_error("connection refused"), None);
+    }
+
+    fn request_to(url: &str) -> WebhookRequest {
+        WebhookRequest {
+            job: JobId(1),
+            attempt: 1,
+            queue: TubeName::default_tube(),
+            body: Bytes::from_static(b"1"),
+            url: url.parse().expect("a URL"),
+            secrets: Vec::new(),
+            headers: Headers::default(),
+            id_prefix: String::new(),
+            timeout: Duration::from_secs(10),
+            now: 0,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_redirect_names_its_location_without_the_query() {
+        let transport: Transport = Arc::new(|_| {
+            let response = http::Response::builder()
+                .status(308)
+                .header("location", "/in/?key=1");
+            let response = response.body(Bytes::new()).expect("a response");
+            Box::pin(async move { response })
+        });
+        let sender = Sender::with_transport(UrlPolicy::default(), transport);
+        let outcome = sender
+            .send(request_to("https://hooks.example/in?key=1"))
+            .await;
+        assert!(
+            matches!(&outcome, DeliveryOutcome::Failed { error, .. } if error.ends_with("Location: /in/")),
+            "{outcome:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn the_body_of_a_success_is_read_so_that_the_connection_is_reused() {
+        use std::io::{Read as _, Write as _};
+
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let url = format!("http://{}/", listener.local_addr().expect("an address"));
+        // Serves only one connection. The response is too long to arrive with its head.
+        let receiver = std::thread::spawn(move || -> std::io::Result<()> {
+            let (mut stream, _) = listener.accept()?;
+            let body = "x".repeat(RESPONSE_BYTES_MAX / 2);
+            let response = format!(
+                "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            for _ in 0..2 {
+                let (mut request, mut byte) = (Vec::new(), [0_u8]);
+                while !request.ends_with(b"\r\n\r\n1") {
+                    stream.read_exact(&mut byte)?;
+                    request.push(byte[0]);
+                }
+                stream.write_all(response.as_bytes())?;
+            }
+            Ok(())
+        });
+        let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
+        let sender = Sender::new(policy, &crate::webhook::system_lookup()).expect("a client");
+        for _ in 0..2 {
+            assert_eq!(sender.send(request_to(&url)).await, DeliveryOutcome::Done);
+            // The connection returns to the pool in a task of its own.
+            tokio::task::yield_now().await;
+        }
+        receiver.join().expect("no panic").expect("two requests");
+    }
+
     /// The policy is checked when the connection resolves the name, so a forbidden host is never contacted.
     #[tokio::test]
     async fn a_name_that_resolves_to_loopback_is_never_contacted() {
@@ -381,18 +528,7 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
         let here: Lookup = Arc::new(|_| Box::pin(async { Ok(vec![[127, 0, 0, 1].into()]) }));
         let sender = Sender::new(UrlPolicy::default(), &here).expect("a client");
-        let webhook = WebhookRequest {
-            job: JobId(1),
-            attempt: 1,
-            queue: TubeName::default_tube(),
-            body: Bytes::from_static(b"1"),
-            url: format!("https://hooks.example:{port}/")
-                .parse()
-                .expect("a URL"),
-            secrets: Vec::new(),
-            timeout: Duration::from_secs(10),
-            now: 0,
-        };
+        let webhook = request_to(&format!("https://hooks.example:{port}/"));
         let outcome = sender.send(webhook).await;
         assert!(
             matches!(&outcome, DeliveryOutcome::Refused(why) if why.contains("127.0.0.1")),

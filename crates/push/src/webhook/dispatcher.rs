@@ -6,23 +6,20 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::{
-    sync::{Semaphore, watch},
-    time::Instant,
-};
+use tokio::{sync::watch, time::Instant};
 use tokio_util::task::TaskTracker;
 use trellis_node::{Core, Node, Worker};
 
 use trellis_types::TubeName;
 
-use super::{config::WebhookConfig, delivery::Sender, queue_worker::QueueWorker};
+use super::{
+    capacity::Capacity, config::WebhookConfig, delivery::Sender, queue_worker::QueueWorker,
+};
 use crate::{
     metrics::PushMetrics,
     outgoing::{self, Outgoing},
 };
 
-/// The maximum number of concurrent deliveries on a node, in addition to the one reserved for each queue.
-const DELIVERIES_MAX: usize = 2_000;
 /// The interval between checks for changed queue settings.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -31,7 +28,7 @@ pub(crate) struct Shared {
     pub(crate) core: Core,
     node: Node,
     pub(crate) sender: Sender,
-    pub(crate) permits: Arc<Semaphore>,
+    pub(crate) capacity: Capacity,
     pub(crate) metrics: PushMetrics,
     /// All tasks that pull or deliver messages.
     pub(crate) tasks: TaskTracker,
@@ -64,12 +61,12 @@ struct WorkerHandle {
 }
 
 impl Dispatcher {
-    pub(crate) fn new(node: Node, sender: Sender, metrics: PushMetrics) -> Self {
+    pub(crate) fn new(node: Node, sender: Sender, metrics: PushMetrics, memory_bytes: u64) -> Self {
         let shared = Shared {
             core: node.core().clone(),
             node,
             sender,
-            permits: Arc::new(Semaphore::new(DELIVERIES_MAX)),
+            capacity: Capacity::new(memory_bytes),
             metrics,
             tasks: TaskTracker::new(),
             idle: Mutex::default(),

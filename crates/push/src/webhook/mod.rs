@@ -4,10 +4,13 @@
 //! as its circuit `breaker` allows, and `delivery` sends them to destinations that the `url_policy` permits.
 
 mod breaker;
+mod capacity;
 mod config;
 mod delivery;
 mod dispatcher;
+mod headers;
 mod queue_worker;
+mod redact;
 mod secret;
 mod url_policy;
 
@@ -15,6 +18,8 @@ pub(crate) use config::Endpoint;
 pub use delivery::Transport;
 pub(crate) use delivery::{DeliveryOutcome, Sender};
 pub(crate) use dispatcher::Dispatcher;
+pub use headers::Headers;
+pub use redact::{url_origin, url_without_credentials};
 pub use secret::Secret;
 pub use url_policy::{AddressRefused, UrlPolicy};
 pub(crate) use url_policy::{Lookup, PolicyResolver, ResolveError, system_lookup};

@@ -20,11 +20,14 @@ use super::{
     config::{Endpoint, WebhookConfig},
     delivery::{DeliveryOutcome, WebhookRequest},
     dispatcher::Shared,
+    redact,
 };
 use crate::notes::stop_consumer;
 
 /// The time that a lease allows for settling the message, in addition to the request timeout.
 const SETTLE_MARGIN: Seconds = Seconds(5);
+/// How long a pulled message may wait for memory. This is part of [`SETTLE_MARGIN`].
+const MEMORY_WAIT: Duration = Duration::from_secs(1);
 /// The delay between attempts to reach the cluster.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The maximum number of attempts to settle a message.
@@ -170,7 +173,10 @@ impl QueueWorker {
         changes: &mut ConfigUpdates,
     ) -> Option<Duration> {
         drop(self.next_permit.lock().take());
-        let (reserved, shared) = (Arc::clone(&self.reserved), Arc::clone(&self.shared.permits));
+        let (reserved, shared) = (
+            Arc::clone(&self.reserved),
+            Arc::clone(&self.shared.capacity.deliveries),
+        );
         let (permit, is_reserved) = tokio::select! {
             biased;
             permit = reserved.acquire_owned() => (permit, true),
@@ -215,9 +221,32 @@ impl QueueWorker {
         let Some(delivered) = delivered.pop() else {
             return (!config_changed).then_some(trial.map_or(RETRY_DELAY, |_| LIMIT_POLL));
         };
+        let lease = (delivered.message.job, delivered.message.attempt);
+        let body_bytes = delivered.message.body_bytes;
+        let is_reserved = self
+            .next_permit
+            .lock()
+            .as_ref()
+            .is_some_and(|it| it.is_reserved);
+        let memory = self.shared.capacity.acquire_bytes(body_bytes, is_reserved);
+        let Ok(Some(memory)) = tokio::time::timeout(MEMORY_WAIT, memory).await else {
+            // Another node may have room. Pulling again before this one has would only use up attempt numbers.
+            self.settle(&mut worker, lease, release(Duration::ZERO, Order::Own))
+                .await;
+            drop((worker, delivered));
+            drop(self.next_permit.lock().take());
+            if config_changed {
+                return None;
+            }
+            tokio::select! {
+                _ = self.shared.capacity.acquire_bytes(body_bytes, is_reserved) => {}
+                _ = self.reserved.acquire(), if !is_reserved => {}
+                _ = changes.changed() => return None,
+            }
+            return Some(LIMIT_POLL);
+        };
         // This node has applied the pull, and so every change that was acknowledged before the message was sent.
         if config_changed || self.shared.config(&self.queue).as_ref() != Some(config) {
-            let lease = (delivered.message.job, delivered.message.attempt);
             self.settle(&mut worker, lease, release(Duration::ZERO, Order::Own))
                 .await;
             return (!config_changed).then_some(RETRY_DELAY);
@@ -227,7 +256,7 @@ impl QueueWorker {
             self.breaker.lock().start_round(now);
         }
         let permit = self.next_permit.lock().take();
-        let delivery = Arc::clone(self).deliver(worker, delivered, config.clone(), permit);
+        let delivery = Arc::clone(self).deliver(worker, delivered, config.clone(), permit, memory);
         drop(self.shared.tasks.spawn(delivery));
         None
     }
@@ -238,6 +267,7 @@ impl QueueWorker {
         delivered: Delivered,
         config: WebhookConfig,
         permit: Option<DeliveryPermit>,
+        memory: OwnedSemaphorePermit,
     ) {
         let _in_flight = InFlight {
             queue_worker: &self,
@@ -258,10 +288,13 @@ impl QueueWorker {
             body,
             url: config.endpoint.url,
             secrets: config.secrets,
+            headers: config.headers,
+            id_prefix: config.id_prefix,
             timeout,
             now: self.shared.core.wall_ms() / 1_000,
         };
         let outcome = self.shared.sender.send(webhook).await;
+        drop(memory);
         self.shared.metrics.delivered(&outcome, started.elapsed());
         let end = match outcome {
             DeliveryOutcome::Failed { .. } if started.elapsed() > timeout + STALL_THRESHOLD => {
@@ -329,6 +362,7 @@ impl QueueWorker {
                 let excused = breaker.record_failure(failure, config.outage_grace, Instant::now());
                 match (was_open, breaker.open_until().is_some()) {
                     (false, true) => {
+                        let error = redact::for_log(&error);
                         tracing::warn!(%queue, error, "the webhook receiver is failing; circuit breaker opened")
                     }
                     (true, false) => self.recovered.notify_one(),

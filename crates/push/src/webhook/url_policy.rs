@@ -71,7 +71,8 @@ impl UrlPolicy {
     ///
     /// [`AddressRefused`]
     pub fn check(&self, url: &str) -> Result<Url, AddressRefused> {
-        let malformed = |why: &str| AddressRefused::Malformed(format!("{url:?}: {why}"));
+        let malformed =
+            |why: &str| AddressRefused::Malformed(format!("invalid webhook URL: {why}"));
         let parsed = Url::parse(url).map_err(|error| malformed(&error.to_string()))?;
         let plain = match parsed.scheme() {
             "https" => false,

@@ -7,8 +7,10 @@ use trellis_api::{
     fields::within,
     routes,
 };
-use trellis_push::{Consumer as StoredConsumer, Kind, Notes, Schedule, Secret};
-use trellis_queue::managed::Policy;
+use trellis_push::{
+    Consumer as StoredConsumer, Headers, Kind, Notes, Schedule, Secret, url_origin,
+};
+use trellis_queue::{LEVEL_3, managed::Policy};
 use trellis_types::TubeName;
 
 use super::{render, settings::update};
@@ -23,6 +25,7 @@ const OVERLAP: u32 = 24 * 3_600;
 const OVERLAP_MAX: u32 = 30 * 24 * 3_600;
 const OUTAGE_GRACE_MAX: u32 = 30 * 24 * 3_600;
 const URL_BYTES_MAX: usize = 2_048;
+const ID_PREFIX_BYTES_MAX: usize = 32;
 /// The most queues with a consumer in one group.
 const RECEIVERS_MAX: usize = 5_000;
 
@@ -33,7 +36,7 @@ pub(crate) async fn put(
     let Request {
         path: queue, body, ..
     } = request;
-    let given = validate(cx.local, &queue, &body).await?;
+    let (given, headers) = validate(cx.local, &queue, &body).await?;
     let (concurrency, grace) = (body.concurrency, body.outage_grace_s);
     let url = body.url.unwrap_or_default();
     if body.kind == ConsumerKind::Url {
@@ -43,13 +46,13 @@ pub(crate) async fn put(
     let fresh = new_secret(cx, "consumer", &queue)?;
     let mut generated = None;
     let response = change(cx.local, &queue, |notes, policy| {
+        if body.kind != ConsumerKind::Url {
+            remove_consumer(notes, policy);
+        }
         policy.concurrency = concurrency.or(policy.concurrency);
         generated = match body.kind {
             ConsumerKind::Url => set_receiver(notes, policy, &url, given.as_ref(), &fresh),
-            ConsumerKind::Pull => {
-                notes.consumer = None;
-                None
-            }
+            ConsumerKind::Pull => None,
             ConsumerKind::Function => {
                 notes.consumer = Some(StoredConsumer::new(Kind::Function));
                 None
@@ -57,13 +60,21 @@ pub(crate) async fn put(
         };
         if let Some(consumer) = notes.consumer.as_mut().filter(|it| it.kind == Kind::Url) {
             consumer.outage_grace_s = grace.or(consumer.outage_grace_s);
+            consumer.added_concurrency &= concurrency.is_none();
+            if let Some(headers) = &headers {
+                consumer.headers = headers.clone();
+            }
+            if let Some(prefix) = &body.id_prefix {
+                consumer.id_prefix.clone_from(prefix);
+            }
             // Setting the same URL again closes the circuit breaker.
             consumer.version = rand::random();
         }
         Ok(())
     });
     let response = response.await?;
-    tracing::info!(%queue, kind = ?body.kind, url, by = ?cx.caller, "queue consumer changed");
+    let receiver = url_origin(&url);
+    tracing::info!(%queue, kind = ?body.kind, receiver, by = ?cx.caller, "queue consumer changed");
     Ok(Consumer {
         secret: generated,
         ..response
@@ -75,11 +86,19 @@ pub(crate) async fn delete(
     request: Request<routes::DeleteConsumer>,
 ) -> Result<(), Problem> {
     let Request { path: queue, .. } = request;
-    let removed = change(cx.local, &queue, |notes, _| {
-        notes.consumer = None;
+    let removed = change(cx.local, &queue, |notes, policy| {
+        remove_consumer(notes, policy);
         Ok(())
     });
     removed.await.map(|_| ())
+}
+
+/// Removes the consumer, and the default concurrency limit that came with it unless that has been changed since.
+fn remove_consumer(notes: &mut Notes, policy: &mut Policy) {
+    let was_added = notes.consumer.take().is_some_and(|it| it.added_concurrency);
+    if was_added && policy.concurrency == Some(CONCURRENCY) {
+        policy.concurrency = None;
+    }
 }
 
 pub(crate) async fn rotate_secret(
@@ -123,12 +142,12 @@ pub(crate) async fn rotate_secret(
     })
 }
 
-/// Validates the request without changing anything. Returns the secret that it specifies.
+/// Validates the request without changing anything. Returns the secret and the headers that it specifies.
 pub(super) async fn validate(
     local: &LocalQueues,
     queue: &TubeName,
     body: &NewConsumer,
-) -> Result<Option<Secret>, Problem> {
+) -> Result<(Option<Secret>, Option<Headers>), Problem> {
     within("concurrency", body.concurrency.unwrap_or(1), 1..=u32::MAX)?;
     let given = body.secret.as_deref().map(Secret::parse).transpose();
     let given = given.map_err(|why| Problem::malformed("secret", why))?;
@@ -152,25 +171,73 @@ pub(super) async fn validate(
         }
         _ => {}
     }
-    Ok(given)
+    let headers = body.headers.as_ref().map(Headers::parse).transpose();
+    let headers = headers.map_err(|why| Problem::malformed("headers", why))?;
+    if headers.as_ref().is_some_and(|it| !it.is_empty()) {
+        check_level_3_option(local, body.kind, "headers").await?;
+    }
+    if let Some(prefix) = body.id_prefix.as_ref().filter(|it| !it.is_empty()) {
+        // A full stop would be ambiguous in the signed text, where it separates the ID from the timestamp.
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        if prefix.len() > ID_PREFIX_BYTES_MAX || !prefix.bytes().all(is_allowed) {
+            let detail = format!(
+                "the ID prefix may contain at most {ID_PREFIX_BYTES_MAX} letters, digits, hyphens and underscores"
+            );
+            return Err(Problem::malformed("id_prefix", detail));
+        }
+        check_level_3_option(local, body.kind, "id_prefix").await?;
+    }
+    Ok((given, headers))
 }
 
-/// Creates or updates the queue of a URL schedule. Returns its secret if that is new. Call [`check_url`] first.
+/// Checks a webhook option that nodes of earlier releases would ignore when they deliver.
+async fn check_level_3_option(
+    local: &LocalQueues,
+    kind: ConsumerKind,
+    field: &str,
+) -> Result<(), Problem> {
+    if kind != ConsumerKind::Url {
+        let detail = format!("only the kind \"url\" accepts `{field}`");
+        return Err(Problem::contradiction(field, &detail));
+    }
+    let level = local
+        .read_linearizable(|replica| replica.machine.feature_level())
+        .await?;
+    if level < LEVEL_3 {
+        let detail = format!(
+            "the cluster is at feature level {level}, and `{field}` requires level {LEVEL_3}: upgrade all nodes and run `trellis upgrade finish`"
+        );
+        return Err(Problem::new(Code::UpgradeUnfinished, detail));
+    }
+    Ok(())
+}
+
+/// The result of [`put_schedule_queue`].
+#[derive(Default)]
+pub(crate) struct ScheduleQueue {
+    /// The secret, if it is new.
+    pub(crate) secret: Option<String>,
+    /// The schedule already sends to another URL, which stays until the schedule itself has been saved.
+    pub(crate) has_other_url: bool,
+}
+
+/// Creates or updates the queue of a URL schedule. Call [`check_url`] first.
 pub(crate) async fn put_schedule_queue(
     cx: &Context<'_>,
     queue: &TubeName,
     url: &str,
-    is_new_schedule: bool,
-) -> Result<Option<String>, Problem> {
+    previous: Option<&Schedule>,
+) -> Result<ScheduleQueue, Problem> {
     let fresh = new_secret(cx, "schedule", queue)?;
-    let mut generated = None;
+    let is_in_use = previous.is_some_and(|it| it.queue == queue.as_str());
+    let mut result = ScheduleQueue::default();
     let changed = update(cx.local, queue, |managed| {
         let (mut notes, mut policy) = match managed {
             Some(managed) => (Notes::read(&managed.notes), managed.policy.clone()),
             None => Default::default(),
         };
         // An interrupted creation leaves a queue that was never used, with a secret that was never shown.
-        if is_new_schedule
+        if previous.is_none()
             && notes.of_schedule
             && notes
                 .consumer
@@ -181,11 +248,16 @@ pub(crate) async fn put_schedule_queue(
             notes.consumer = None;
         }
         notes.of_schedule = true;
-        generated = set_receiver(&mut notes, &mut policy, url, None, &fresh);
+        let receiver = notes.consumer.as_ref().filter(|it| it.kind == Kind::Url);
+        result.has_other_url = is_in_use && receiver.is_some_and(|it| it.url != url);
+        result.secret = match result.has_other_url {
+            true => None,
+            false => set_receiver(&mut notes, &mut policy, url, None, &fresh),
+        };
         Ok((policy, notes.to_bytes().into()))
     });
     changed.await?;
-    Ok(generated)
+    Ok(result)
 }
 
 /// Lets the scheduler delete a schedule's own queue once it is unused. Earlier releases did not mark these queues.
@@ -226,8 +298,14 @@ fn set_receiver(
     let before = notes.consumer.take();
     let mut consumer = StoredConsumer::new(Kind::Url);
     url.clone_into(&mut consumer.url);
+    if let Some(before) = &before {
+        consumer.outage_grace_s = before.outage_grace_s;
+        consumer.headers = before.headers.clone();
+        consumer.id_prefix.clone_from(&before.id_prefix);
+        consumer.added_concurrency = before.added_concurrency;
+    }
+    consumer.added_concurrency |= policy.concurrency.is_none();
     policy.concurrency = policy.concurrency.or(Some(CONCURRENCY));
-    consumer.outage_grace_s = before.as_ref().and_then(|it| it.outage_grace_s);
     let unchanged = before
         .as_ref()
         .filter(|it| it.url == url && it.stopped.is_none());

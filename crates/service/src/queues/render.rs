@@ -4,16 +4,30 @@ use trellis_api::{
     consumer::{Consumer, ConsumerKind},
     queues::Queue,
     settings::Settings,
+    tokens::Access,
 };
-use trellis_push::{Kind, Notes};
+use trellis_push::{Kind, Notes, url_without_credentials};
 use trellis_queue::managed::QueueView;
 use trellis_types::Timestamp;
 
-use crate::local::LocalQueues;
+use crate::{
+    auth::{access::Caller, permissions::Permission},
+    local::LocalQueues,
+};
 
-pub(crate) fn queue(local: &LocalQueues, view: &QueueView, now: Timestamp) -> Queue {
+pub(crate) fn queue(
+    local: &LocalQueues,
+    caller: &Caller,
+    view: &QueueView,
+    now: Timestamp,
+) -> Queue {
     let managed = view.managed.as_ref();
     let mut consumer = managed.and_then(|managed| consumer(&managed.notes));
+    if let Some(consumer) = &mut consumer
+        && !caller.may(Permission::Queue(Access::Admin, view.name.as_str()))
+    {
+        consumer.url = url_without_credentials(&consumer.url);
+    }
     // The circuit breaker is local to this node.
     if let (Some(consumer), Ok(push)) = (&mut consumer, local.push()) {
         consumer.last_error = push.last_error(&view.name);
@@ -47,6 +61,8 @@ pub(crate) fn consumer(notes: &[u8]) -> Option<Consumer> {
             Kind::Pull | Kind::Unknown => ConsumerKind::Pull,
         },
         outage_grace_s: (consumer.kind == Kind::Url).then(|| consumer.outage_grace()),
+        headers: consumer.headers.names(),
+        id_prefix: Some(consumer.id_prefix).filter(|prefix| !prefix.is_empty()),
         last_error: None,
         url: consumer.url,
         stopped: consumer.stopped,

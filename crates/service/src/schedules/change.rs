@@ -59,7 +59,7 @@ pub(crate) async fn put(
     if query.dry_run {
         return Ok(Schedule {
             error: None,
-            ..render::schedule(cx.local, &name, &schedule, now)
+            ..respond(cx.local, &name, &body, &schedule, now)
         });
     }
     match &body.url {
@@ -68,16 +68,22 @@ pub(crate) async fn put(
             .await
             .map_err(|problem| problem.with_field("queue"))?,
     }
+    let bytes = schedule.to_bytes().len();
     if version == 0
         && let Some(refusal) = cx
             .local
-            .read_local(|replica| replica.machine.new_document_refusal())?
+            .read_local(|replica| replica.machine.new_document_refusal(&name, bytes))?
     {
         return Err(refusal.into());
     }
     push.begin().await.map_err(command_problem)?;
     let secret = match &body.url {
-        Some(url) => put_schedule_queue(cx, &queue, url, version == 0).await?,
+        Some(url) => {
+            let prepared = put_schedule_queue(cx, &queue, url, previous.as_ref()).await?;
+            let was_pending = previous.as_ref().is_some_and(|it| it.pending_url.is_some());
+            schedule.pending_url = (prepared.has_other_url || was_pending).then(|| url.clone());
+            prepared.secret
+        }
         None => {
             if previous
                 .as_ref()
@@ -97,11 +103,12 @@ pub(crate) async fn put(
         )
     };
     match save(version, &schedule).await {
-        // The schedule has just run. Its URL is changed already, so the rest must follow.
+        // The schedule may have just run. Failing here would lose a secret that was generated above.
         Err(problem) if problem.code() == Code::Conflict && body.url.is_some() && version != 0 => {
             let (current, version) = find(cx.local, &name).await?;
             let has_only_run = previous.is_some_and(|mut previous| {
                 (previous.next, previous.last) = (current.next, current.last.clone());
+                previous.pending_url.clone_from(&current.pending_url);
                 previous == current
             });
             if !has_only_run {
@@ -111,14 +118,40 @@ pub(crate) async fn put(
                 schedule.next = current.next;
             }
             schedule.last = current.last;
+            // A concurrent request may have changed the URL.
+            schedule.pending_url.clone_from(&body.url);
             save(version, &schedule).await?;
         }
         saved => saved?,
     }
+    if schedule.pending_url.is_some() {
+        push.finish_url_change(&name)
+            .await
+            .map_err(command_problem)?;
+    }
     Ok(Schedule {
         secret,
-        ..render::schedule(cx.local, &name, &schedule, now)
+        ..respond(cx.local, &name, &body, &schedule, now)
     })
+}
+
+/// Renders a schedule, with a warning if `CRON_TZ=` has overridden the requested zone.
+fn respond(
+    local: &LocalQueues,
+    name: &str,
+    new: &NewSchedule,
+    schedule: &StoredSchedule,
+    now: i64,
+) -> Schedule {
+    let mut response = render::schedule(local, name, schedule, now);
+    if let (Some(cron), Some(asked), Some(used)) = (&new.cron, &new.zone, &response.zone)
+        && cron.contains("TZ=")
+        && !asked.trim().eq_ignore_ascii_case(used)
+    {
+        let warning = format!("the time zone {used} in the cron expression overrides {asked:?}");
+        response.warnings.push(warning);
+    }
+    response
 }
 
 /// Validates a schedule, and returns it with its queue.
@@ -133,11 +166,14 @@ fn parse(
             let zone = new.zone.as_deref().unwrap_or(default_zone);
             Timing::cron(cron, zone)
         }
-        (None, Some(at)) if new.zone.is_none() => Timing::at(at),
-        (None, Some(_)) => {
-            let detail = "`at` includes its own UTC offset, as in 2027-01-04T09:00:00+01:00, and cannot be combined with `zone`";
-            return Err(Problem::contradiction("zone", detail));
-        }
+        (None, Some(at)) => match (Timing::at(at), &new.zone) {
+            (timing, None) => timing,
+            (Err(_), Some(zone)) => Timing::at_local(at, zone),
+            (Ok(_), Some(_)) => {
+                let detail = "`at` already has a UTC offset; remove either the offset or `zone`";
+                return Err(Problem::contradiction("zone", detail));
+            }
+        },
         _ => {
             return Err(Problem::contradiction(
                 "cron",
@@ -262,7 +298,15 @@ pub(crate) async fn run(
     let mut id = lenient_request_id(cx.raw, "run", &name);
     let mut attempts = 1;
     let sent = loop {
-        let (schedule, version) = find(cx.local, &name).await?;
+        let (mut schedule, mut version) = find(cx.local, &name).await?;
+        if schedule.pending_url.is_some() {
+            cx.local
+                .push()?
+                .finish_url_change(&name)
+                .await
+                .map_err(command_problem)?;
+            (schedule, version) = find(cx.local, &name).await?;
+        }
         match cx
             .local
             .push()?

@@ -48,6 +48,11 @@ pub(super) fn schedule(
             trellis_push::Missed::Skip => Missed::Skip,
         },
         paused: schedule.paused,
+        next_local: next
+            .iter()
+            .filter_map(|time| schedule.timing.local_time(*time))
+            .collect(),
+        warnings: schedule.timing.warnings(),
         next: next.into_iter().map(second).collect(),
         last_at: last.map(|last| second(last.at)),
         error: failure.map(|it| it.error),

@@ -313,6 +313,7 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
     let settings = PushSettings {
         guard: UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect()),
         zone: "UTC".to_owned(),
+        memory_bytes: 4 << 30,
     };
     let push = Push::start_over(
         Some(webhooks),

@@ -130,6 +130,10 @@ impl<P: Place> Operator<'_, P> {
             if self.context.scenario.no_grace {
                 form["outage_grace_s"] = 0.into();
             }
+            if let Some((custom, prefix)) = receiver::options(self.context) {
+                form["headers"] = json!({"X-Queue": custom});
+                form["id_prefix"] = prefix.into();
+            }
             let request = Request::queue("PUT", self.queue, "/consumer").json(&form);
             self.consumer_in_doubt = self.context.expect(request, &[]).await?.repeated;
             if self.context.level >= 3 && self.context.scenario.operation.is_none() {

@@ -15,7 +15,10 @@ use tokio::{
     time::sleep,
 };
 use trellis_checker::{
-    history::{MILLI, managed::Delivery},
+    history::{
+        MILLI,
+        managed::{Delivery, Event},
+    },
     workload::scenario::{Action, Consumer},
 };
 
@@ -28,6 +31,8 @@ pub struct Webhook {
     pub id: String,
     /// The header `queue-attempt`.
     pub attempt: Option<u32>,
+    /// The custom header `x-queue`, or an empty string.
+    pub custom: String,
     /// The body.
     pub body: Vec<u8>,
 }
@@ -47,6 +52,12 @@ pub struct Endpoint {
     pub serve: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
+/// The value of the header `x-queue` and the ID prefix, if the scenario's webhooks have them.
+pub(super) fn options<P>(context: &Context<P>) -> Option<(&str, &'static str)> {
+    (context.level >= 3 && context.number.is_multiple_of(2))
+        .then_some((context.scenario.queue.as_str(), "test-"))
+}
+
 /// Starts a receiver among `tasks` and returns its URL.
 pub(super) fn start<P: Place>(
     context: &Arc<Context<P>>,
@@ -59,11 +70,19 @@ pub(super) fn start<P: Place>(
     let handler: Responder = Arc::new(move |webhook| {
         let context = own.clone();
         Box::pin(async move {
+            let (custom, prefix) = options(&context).unwrap_or_default();
+            let id = webhook.id.strip_prefix(prefix);
+            if webhook.custom != custom || id.is_none() {
+                let response = format!(
+                    "expected the header {custom:?} and the ID prefix {prefix:?}: {webhook:?}"
+                );
+                context.record(Event::Unexpected { response });
+            }
             let task = context.delivered(Delivery {
                 consumer,
                 from,
                 node: None,
-                id: webhook.id,
+                id: id.unwrap_or(&webhook.id).to_owned(),
                 body: String::from_utf8_lossy(&webhook.body).into_owned(),
                 attempt: webhook.attempt,
                 failures: None,
@@ -120,6 +139,7 @@ async fn respond(stream: TcpStream, handler: Responder) -> io::Result<()> {
         let webhook = Webhook {
             id: request.header("webhook-id").to_owned(),
             attempt: request.header("queue-attempt").parse().ok(),
+            custom: request.header("x-queue").to_owned(),
             body: request.body,
         };
         let (status, header) = handler(webhook).await;

@@ -1,0 +1,79 @@
+//! Keeps credentials out of logs and errors. The path and query of a webhook URL often contain a key.
+
+use reqwest::Url;
+
+use super::headers::Headers;
+
+/// Shorter header values are unlikely to be secrets, and replacing them would garble the text.
+const SECRET_BYTES_MIN: usize = 8;
+
+/// The scheme, host and port of a URL, or nothing if it is invalid.
+pub fn url_origin(url: &str) -> String {
+    Url::parse(url)
+        .map(|url| url.origin().ascii_serialization())
+        .unwrap_or_default()
+}
+
+/// An absolute or relative URL without its user name, password, query and fragment.
+pub fn url_without_credentials(url: &str) -> String {
+    let url = url.split(['?', '#']).next().unwrap_or_default();
+    let Some((scheme, rest)) = url.split_once("//") else {
+        return url.to_owned();
+    };
+    let authority = rest.split('/').next().unwrap_or_default();
+    let host = authority.rfind('@').map_or(0, |at| at + 1);
+    format!("{scheme}//{}", &rest[host..])
+}
+
+/// Removes the parts of the request that error pages commonly repeat.
+pub(super) fn response_text(body: &[u8], url: &Url, headers: &Headers) -> String {
+    let values = headers.iter().map(|(_, value)| value);
+    let values = values.chain(url.query().unwrap_or_default().split('&'));
+    let values = values.filter(|value| value.len() >= SECRET_BYTES_MIN);
+    let target = url
+        .query()
+        .into_iter()
+        .chain([url.path()])
+        .filter(|part| part.len() > 1);
+    let text = String::from_utf8_lossy(body).into_owned();
+    target
+        .chain(values)
+        .fold(text, |text, secret| text.replace(secret, "[redacted]"))
+}
+
+/// Reduces a delivery error to its HTTP status, if it has one, because the rest comes from the receiver.
+pub(super) fn for_log(error: &str) -> &str {
+    match error.split_once(':') {
+        Some((status, _)) if status.starts_with("HTTP ") => status,
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_lose_their_credentials() {
+        let url = "https://user:word@a.example:8443/in/@me?key=1#part";
+        assert_eq!(url_origin(url), "https://a.example:8443");
+        assert_eq!(
+            url_without_credentials(url),
+            "https://a.example:8443/in/@me"
+        );
+        assert_eq!(url_without_credentials("/in/?key=1"), "/in/");
+    }
+
+    #[test]
+    fn a_response_that_repeats_the_request_is_redacted() {
+        let url: Url = "https://a.example/T0/B1?key=2".parse().expect("a URL");
+        let given = [("x-key".to_owned(), "12345678".to_owned())].into();
+        let headers = Headers::parse(&given).expect("valid headers");
+        assert_eq!(
+            response_text(b"no /T0/B1?key=2 for 12345678", &url, &headers),
+            "no [redacted]?[redacted] for [redacted]"
+        );
+        assert_eq!(for_log("HTTP 308: redirect to /T0/"), "HTTP 308");
+        assert_eq!(for_log("cannot connect: reset"), "cannot connect: reset");
+    }
+}
