@@ -19,7 +19,7 @@ mod watched;
 
 pub use aside::Handshakes;
 pub use limited_log::RateLimitedLog;
-pub use outgoing::outgoing;
+pub use outgoing::{outgoing, outgoing_without_roots};
 pub use pair::provider;
 pub use peers::{NoTls, PeerTls};
 pub use port::{PortFigures, PortState};

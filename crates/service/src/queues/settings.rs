@@ -23,6 +23,7 @@ pub(crate) async fn show(
 ) -> Result<Reply<Queue>, Problem> {
     respond(
         cx.local,
+        cx.caller,
         &request.path,
         cx.local.queue(&request.path).await?,
     )
@@ -30,11 +31,12 @@ pub(crate) async fn show(
 
 fn respond(
     local: &LocalQueues,
+    caller: &Caller,
     name: &TubeName,
     (view, now): (Option<QueueView>, Timestamp),
 ) -> Result<Reply<Queue>, Problem> {
     let view = view.ok_or_else(|| Problem::no_queue(name.as_str()))?;
-    let queue = render::queue(local, &view, now);
+    let queue = render::queue(local, caller, &view, now);
     let version = queue.version;
     Ok(Reply::from(queue).with_version(version))
 }
@@ -117,6 +119,7 @@ async fn change(
     // A node replies only after it has applied the command, so a local read sees it.
     respond(
         local,
+        caller,
         name,
         local.read_local(|replica| (replica.machine.queue(name, replica.now), replica.now))?,
     )

@@ -80,7 +80,7 @@ pub(crate) async fn stats(
             failed: sum(|totals| totals.failed),
             died: sum(|totals| totals.died),
         }),
-        queue: render::queue(cx.local, &view, now),
+        queue: render::queue(cx.local, cx.caller, &view, now),
     })
 }
 

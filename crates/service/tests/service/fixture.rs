@@ -35,6 +35,7 @@ impl Group {
         let settings = PushSettings {
             guard: UrlPolicy::new([loopback].into_iter().collect()),
             zone: "UTC".to_owned(),
+            memory_bytes: 4 << 30,
         };
         let push = cluster.on(NODE, async {
             Push::start(node.clone(), settings, PushMetrics::default())
@@ -75,6 +76,10 @@ impl Group {
 
     pub(crate) fn run<T: Debug>(&self, future: impl Future<Output = T>) -> T {
         self.cluster.on(NODE, future)
+    }
+
+    pub(crate) fn wait(&self, what: &str, is_reached: impl Fn() -> bool) {
+        self.cluster.wait(what, |_| is_reached().then_some(()));
     }
 
     pub(crate) fn call_as<O: Operation<Response: Debug>>(

@@ -8,3 +8,4 @@ mod fixture;
 mod idempotency;
 mod leases;
 mod pipeline;
+mod webhooks;

@@ -183,6 +183,18 @@ fn cluster_of(head: &pb::BackupHead) -> Option<ClusterId> {
     Some(ClusterId(u128::from_be_bytes(bytes))).filter(|cluster| *cluster != ClusterId::NONE)
 }
 
+/// How many of the `left` job IDs a restored cluster skips.
+///
+/// Webhook receivers discard IDs that they have seen, so two restores of one backup must not continue at the same ID.
+/// Without a consumer the gap is fixed, which keeps IDs small enough for beanstalkd clients that store them in 32 bits.
+fn id_gap(left: u64, has_consumers: bool) -> u64 {
+    match left.checked_sub(IDS_LEFT_OUT) {
+        None | Some(0) => 0,
+        Some(spare) if has_consumers => IDS_LEFT_OUT + rand::random_range(0..=spare / 16),
+        Some(_) => IDS_LEFT_OUT,
+    }
+}
+
 /// A state that is written row by row.
 struct NewState {
     generation: Generation,
@@ -252,9 +264,7 @@ impl NewState {
         after.raise_level(FEATURE_LEVEL);
         // Behind the ids of one group stand those of the next.
         let left = JOB_ID_MAX - ((before.next_job - 1) & JOB_ID_MAX);
-        if left > IDS_LEFT_OUT {
-            after.next_job += IDS_LEFT_OUT;
-        }
+        after.next_job += id_gap(left, machine.noted().next().is_some());
         // The digest is the sum of what each row adds to it.
         let alone = |counters: MetaRow| {
             let machine = Machine::load([Row::Meta(counters)]).map_err(|bad| codec::invalid(bad.0));
@@ -272,5 +282,22 @@ impl NewState {
             .push((Key::Meta, Some(begin..window.text.len())));
         self.write()?;
         self.generation.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restores_with_webhooks_continue_at_different_ids() {
+        let gaps = [id_gap(JOB_ID_MAX, true), id_gap(JOB_ID_MAX, true)];
+        assert_ne!(gaps[0], gaps[1]);
+        assert!(
+            gaps.iter()
+                .all(|gap| (IDS_LEFT_OUT..JOB_ID_MAX).contains(gap))
+        );
+        assert_eq!(id_gap(JOB_ID_MAX, false), IDS_LEFT_OUT);
+        assert_eq!(id_gap(IDS_LEFT_OUT, true), 0);
     }
 }

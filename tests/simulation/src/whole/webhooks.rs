@@ -41,6 +41,7 @@ impl Receivers {
         let webhook = Webhook {
             id: header("webhook-id").to_owned(),
             attempt: header("queue-attempt").parse().ok(),
+            custom: header("x-queue").to_owned(),
             body: request.body().to_vec(),
         };
         let number = request.uri().path()[1..].parse::<usize>().ok();

@@ -83,6 +83,12 @@ impl Machine {
         Told::Sent(sent)
     }
 
+    /// Whether `send` repeats a request whose idempotency key is still remembered.
+    pub fn is_repeated_send(&self, send: &Send) -> bool {
+        let known = self.queue_named(&send.tube).zip(send.request);
+        known.is_some_and(|(tube, request)| self.memo(self.request_name(tube, request).0).is_some())
+    }
+
     pub(super) fn send_one(&mut self, tube: TubeId, message: &Message, out: &mut Outcome) -> Sent {
         let dedup = message
             .dedup
