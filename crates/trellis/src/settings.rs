@@ -280,6 +280,10 @@ impl Settings {
             1_000_000,
         )?;
 
+        let memory_bytes_max = match config.memory_bytes_max {
+            0 => memory::available().unwrap_or(MEMORY_BYTES_UNKNOWN),
+            said => within("memory_bytes_max", said, MEMORY_BYTES_MIN, i64::MAX as u64)?,
+        };
         Ok(Self {
             name,
             data_dir: config.data_dir.clone(),
@@ -290,16 +294,13 @@ impl Settings {
             protection,
             api,
             adf,
-            push: outgoing::check(config)?,
+            push: outgoing::check(config, memory_bytes_max)?,
             initial_members,
             join: config.join.clone(),
             rejoin: config.rejoin,
             body_bytes_max,
             connections_max: connections as usize,
-            memory_bytes_max: match config.memory_bytes_max {
-                0 => memory::available().unwrap_or(MEMORY_BYTES_UNKNOWN),
-                said => within("memory_bytes_max", said, MEMORY_BYTES_MIN, i64::MAX as u64)?,
-            },
+            memory_bytes_max,
             reads_local,
             node_lease: Duration::from_millis(lease),
             commit_timeout: Duration::from_millis(within(
