@@ -1,14 +1,16 @@
-use std::{fs, io, sync::Arc, time::Duration};
+use std::{fs, io, net::IpAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::{net::TcpStream, time::sleep};
 use tokio_util::sync::CancellationToken;
+use trellis_tls::Handshakes;
 
 use crate::{
     backing::Backing,
     connection::{self, Connection},
     door::Shared,
     listener::Listener,
+    proxy::{self, HeaderError},
     socket::Socket,
 };
 
@@ -28,44 +30,29 @@ pub(crate) async fn run<B: Backing>(
         tracing::error!("there is no certificate for this address: nobody is let in");
         return refuse_all(listener).await;
     }
+    let admission = Admission {
+        backing,
+        shared: Arc::clone(&shared),
+        handshakes: handshakes.cloned(),
+        closed,
+    };
     loop {
         if let Some(handshakes) = handshakes {
             handshakes.room().await;
         }
         match listener.accept().await {
-            Ok((_, Some(address))) if !shared.allow.allows(address) => {
-                let why = format_args!("{address} is not in listen_allow");
-                shared.refusals.note(&why);
+            Ok((Socket::Tcp(stream), Some(peer)))
+                if !shared.proxies.is_empty() && shared.proxies.allows(peer) =>
+            {
+                let permit = Arc::clone(&shared.pending_headers).acquire_owned().await;
+                let admission = admission.clone();
+                tokio::spawn(async move {
+                    let admitting = admission.admit_proxied(stream, peer.to_canonical());
+                    admission.closed.run_until_cancelled(admitting).await;
+                    drop(permit);
+                });
             }
-            Ok((socket, address)) => {
-                if let Err(error) = socket.prepare(&shared.keep_alive) {
-                    // Gone before we looked.
-                    tracing::debug!(%error, "a connection ended at once");
-                    continue;
-                }
-                let (backing, shared, closed) =
-                    (backing.clone(), Arc::clone(&shared), closed.clone());
-                match (handshakes, socket) {
-                    (Some(handshakes), Socket::Tcp(stream)) => {
-                        let handshakes = handshakes.clone();
-                        tokio::spawn(async move {
-                            let greeting = handshakes.greet(stream);
-                            match closed.run_until_cancelled(greeting).await {
-                                Some(Ok(stream)) => {
-                                    let_in(&backing, Socket::Tls(Box::new(stream)), shared, closed);
-                                }
-                                Some(Err(why)) => {
-                                    let from = address
-                                        .map_or_else(String::new, |from| format!("{from}: "));
-                                    shared.refusals.note(&format_args!("{from}{why}"));
-                                }
-                                None => {}
-                            }
-                        });
-                    }
-                    (_, socket) => let_in(&backing, socket, shared, closed),
-                }
-            }
+            Ok((socket, address)) => admission.admit(socket, address),
             Err(error) if is_about_the_client(&error) => {}
             Err(error) => {
                 shared.refusals.note(&error);
@@ -82,11 +69,70 @@ pub(crate) async fn run<B: Backing>(
     }
 }
 
-/// Serves a connection if the node lets it in. Asked before there is a task for it, so that those who are too many hold a
-/// descriptor for a moment only.
-fn let_in<B: Backing>(backing: &B, socket: Socket, shared: Arc<Shared>, closed: CancellationToken) {
-    if let Some(connection) = Connection::let_in(backing, socket, &shared) {
-        tokio::spawn(connection::serve(connection, shared, closed));
+/// The steps between accepting a connection and serving it: PROXY header, allow list, TLS handshake.
+#[derive(Clone)]
+struct Admission<B> {
+    backing: B,
+    shared: Arc<Shared>,
+    /// Set on a TLS listener.
+    handshakes: Option<Handshakes>,
+    closed: CancellationToken,
+}
+
+impl<B: Backing> Admission<B> {
+    /// The header is mandatory. If it were optional, a balancer that omits it would let clients choose their address.
+    async fn admit_proxied(&self, mut stream: TcpStream, peer: IpAddr) {
+        match proxy::read_client_address(&mut stream).await {
+            Ok(client) => self.admit(Socket::Tcp(stream), client.or(Some(peer))),
+            Err(HeaderError::Closed) => {}
+            Err(error) => {
+                let why = format_args!("{peer} is in proxy_protocol_from, but {error}");
+                self.shared.refusals.note(&why);
+            }
+        }
+    }
+
+    fn admit(&self, socket: Socket, address: Option<IpAddr>) {
+        let address = address.map(|address| address.to_canonical());
+        if let Some(address) = address.filter(|address| !self.shared.allow.allows(*address)) {
+            let why = format_args!("{address} is not in listen_allow");
+            return self.shared.refusals.note(&why);
+        }
+        if let Err(error) = socket.prepare(&self.shared.keep_alive) {
+            // Gone before we looked.
+            tracing::debug!(%error, "a connection ended at once");
+            return;
+        }
+        match (self.handshakes.clone(), socket) {
+            (Some(handshakes), Socket::Tcp(stream)) => {
+                let this = self.clone();
+                tokio::spawn(async move {
+                    let greeting = handshakes.greet(stream);
+                    match this.closed.run_until_cancelled(greeting).await {
+                        Some(Ok(stream)) => this.let_in(Socket::Tls(Box::new(stream)), address),
+                        Some(Err(why)) => {
+                            let from = address.map_or_else(String::new, |from| format!("{from}: "));
+                            this.shared.refusals.note(&format_args!("{from}{why}"));
+                        }
+                        None => {}
+                    }
+                });
+            }
+            (_, socket) => self.let_in(socket, address),
+        }
+    }
+
+    /// Serves a connection if the node lets it in. Asked before there is a task for it, so that those who are too many
+    /// hold a descriptor for a moment only.
+    fn let_in(&self, socket: Socket, address: Option<IpAddr>) {
+        if let Some(connection) = Connection::let_in(&self.backing, socket, address, &self.shared) {
+            tracing::debug!(
+                client = address.map(tracing::field::display),
+                "client connected"
+            );
+            let (shared, closed) = (Arc::clone(&self.shared), self.closed.clone());
+            tokio::spawn(connection::serve(connection, shared, closed));
+        }
     }
 }
 

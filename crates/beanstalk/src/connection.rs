@@ -1,11 +1,11 @@
-use std::{future::Future, io, sync::Arc, time::Duration};
+use std::{future::Future, io, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use tokio::{task::yield_now, time::timeout};
 use tokio_util::sync::CancellationToken;
 use trellis_node::Call;
 use trellis_types::limits;
-use trellis_wire::beanstalk::{Decoder, Request, Step};
+use trellis_wire::beanstalk::{Decoder, Foreign, Request, Step};
 
 use crate::{
     backing::{Backing, Talk},
@@ -33,6 +33,8 @@ pub(crate) struct Connection<S> {
     socket: Arc<Socket>,
     outbox: Arc<Outbox>,
     session: S,
+    /// The client's address, for the log.
+    address: Option<IpAddr>,
 }
 
 impl<S> Connection<S> {
@@ -40,6 +42,7 @@ impl<S> Connection<S> {
     pub(crate) fn let_in<B: Backing<Session = S>>(
         backing: &B,
         socket: Socket,
+        address: Option<IpAddr>,
         shared: &Shared,
     ) -> Option<Self> {
         let socket = Arc::new(socket);
@@ -51,6 +54,7 @@ impl<S> Connection<S> {
                 socket,
                 outbox,
                 session,
+                address,
             }),
             Err(refused) => {
                 shared.refusals.note(&refused);
@@ -70,6 +74,7 @@ pub(crate) async fn serve<S: Talk>(
         socket,
         outbox,
         session,
+        address,
     } = connection;
     let reader = Reader {
         session: &session,
@@ -94,6 +99,10 @@ pub(crate) async fn serve<S: Talk>(
             finish = &mut writing => finish,
             end = reading => match end {
                 End::Broken => Finish::Broken,
+                End::Foreign(protocol) => {
+                    shared.refusals.note(&describe_foreign(protocol, address));
+                    Finish::Broken
+                }
                 // Answers to what stands before it are on their way, or a reserve waits there.
                 End::Quit => tokio::select! {
                     () = closed.cancelled() => Finish::Broken,
@@ -114,6 +123,17 @@ pub(crate) async fn serve<S: Talk>(
     outbox.hang_up();
 }
 
+/// The log message for a client that speaks another protocol.
+fn describe_foreign(protocol: Foreign, address: Option<IpAddr>) -> String {
+    let client = address.map_or_else(|| "a local client".to_owned(), |ip| ip.to_string());
+    match protocol {
+        Foreign::Http => format!("{client} sent an HTTP request to the beanstalkd port"),
+        Foreign::Proxy => {
+            format!("{client} sent an unexpected PROXY header; see proxy_protocol_from")
+        }
+    }
+}
+
 /// Watches a client that is not read any more: returns when it is gone, and ends its wait when it
 /// shuts its sending side.
 async fn end_of<S: Talk>(socket: &Socket, session: &S) {
@@ -128,6 +148,8 @@ async fn end_of<S: Talk>(socket: &Socket, session: &S) {
 enum End {
     /// The client said `quit`: nothing behind it counts.
     Quit,
+    /// The client speaks another protocol.
+    Foreign(Foreign),
     /// The connection is dead.
     Broken,
 }
@@ -161,6 +183,8 @@ enum Round {
     Full,
     /// `quit` is submitted.
     Quit,
+    /// The client speaks another protocol.
+    Foreign(Foreign),
 }
 
 impl<S: Talk> Reader<'_, S> {
@@ -170,6 +194,7 @@ impl<S: Talk> Reader<'_, S> {
         loop {
             match self.submit_whole() {
                 Round::Quit => return End::Quit,
+                Round::Foreign(protocol) => return End::Foreign(protocol),
                 Round::Full => {
                     if self.wait_for_room().await.is_err() {
                         return End::Broken;
@@ -213,6 +238,7 @@ impl<S: Talk> Reader<'_, S> {
                         over = true;
                         break;
                     }
+                    Step::Foreign(protocol) => return Round::Foreign(protocol),
                     Step::Refuse { refusal, counts } => {
                         self.calls.push(Call::Refused { refusal, counts });
                         answers += 1;

@@ -38,6 +38,9 @@ pub struct DoorSettings {
     pub listen: Vec<Listen>,
     /// From where they may, over TCP; whoever else connects is closed before a byte is read.
     pub allow: AllowList,
+    /// Networks whose connections must start with a PROXY header; empty for none. [`Self::allow`] then applies to the
+    /// address in the header.
+    pub proxies: AllowList,
     /// Longest job body in bytes.
     pub body_bytes_max: u32,
     /// How a vanished client is noticed.
@@ -62,6 +65,7 @@ impl DoorSettings {
         Self {
             listen,
             allow: AllowList::default(),
+            proxies: AllowList::default(),
             body_bytes_max: limits::BODY_BYTES_DEFAULT,
             keep_alive: KeepAlive::default(),
             owed_bytes_max: limits::OWED_BYTES_MAX,
@@ -112,6 +116,9 @@ const STALL: Duration = Duration::from_secs(5);
 /// Threads that may read owed bodies from disk at once, for all connections together.
 const FETCHES: usize = 8;
 
+/// Connections that may be waiting for their PROXY header at once; further ones wait to be accepted.
+const PENDING_HEADERS_MAX: usize = 256;
+
 /// How long to wait before an address that could not be had again is tried once more.
 const BIND_AGAIN: Duration = Duration::from_secs(1);
 
@@ -119,6 +126,10 @@ const BIND_AGAIN: Duration = Duration::from_secs(1);
 pub(crate) struct Shared {
     /// See [`DoorSettings::allow`].
     pub allow: AllowList,
+    /// See [`DoorSettings::proxies`].
+    pub proxies: AllowList,
+    /// See [`PENDING_HEADERS_MAX`].
+    pub pending_headers: Arc<Semaphore>,
     /// See [`Door::secured`].
     pub tls: OnceLock<Handshakes>,
     /// See [`DoorSettings::body_bytes_max`].
@@ -147,6 +158,8 @@ impl Shared {
     fn new(settings: &DoorSettings) -> Self {
         Self {
             allow: settings.allow.clone(),
+            proxies: settings.proxies.clone(),
+            pending_headers: Arc::new(Semaphore::new(PENDING_HEADERS_MAX)),
             tls: OnceLock::new(),
             body_bytes_max: settings.body_bytes_max,
             keep_alive: settings.keep_alive,
@@ -190,7 +203,7 @@ pub async fn serve_streams<B: Backing>(
                     continue;
                 }
                 let socket = Socket::Other(stream);
-                if let Some(connection) = Connection::let_in(&backing, socket, &shared) {
+                if let Some(connection) = Connection::let_in(&backing, socket, None, &shared) {
                     let (shared, closed) = (Arc::clone(&shared), closed.clone());
                     tokio::spawn(connection::serve(connection, shared, closed));
                 }

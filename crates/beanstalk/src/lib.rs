@@ -21,6 +21,7 @@ mod large;
 mod listener;
 mod memory_budget;
 mod outbox;
+mod proxy;
 mod replies;
 mod socket;
 mod stats;

@@ -69,7 +69,14 @@ impl Handshakes {
         let (tls, stream) = (self.tls.clone(), stream.into_std().map_err(words)?);
         let greeting = self.thread.spawn(async move {
             let stream = TcpStream::from_std(stream).map_err(words)?;
-            let greeted = timeout(GREETING_MAX, tls.accept(stream)).await;
+            let accepting = async {
+                if starts_with_proxy_header(&stream).await {
+                    tls.state().count(false);
+                    return Err("unexpected PROXY header; see proxy_protocol_from".to_owned());
+                }
+                tls.accept(stream).await
+            };
+            let greeted = timeout(GREETING_MAX, accepting).await;
             let greeted = greeted
                 .unwrap_or_else(|_| Err("the client's greeting took too long".to_owned()))?;
             let (stream, session) = greeted.into_inner();
@@ -83,4 +90,10 @@ impl Handshakes {
             session,
         ))
     }
+}
+
+/// The handshake would fail anyway, but with an error that does not point to the load balancer.
+async fn starts_with_proxy_header(stream: &TcpStream) -> bool {
+    let mut start = [0; 5];
+    stream.peek(&mut start).await.is_ok() && matches!(&start, b"PROXY" | b"\r\n\r\n\0")
 }

@@ -41,6 +41,8 @@ pub(crate) struct Config {
     pub admin_access: PathBuf,
     /// Networks from which clients may connect, such as 10.0.0.0/8. Empty: all.
     pub listen_allow: Vec<String>,
+    /// Networks of load balancers, whose connections to `listen` must start with a PROXY header. Empty: none.
+    pub proxy_protocol_from: Vec<String>,
     /// Networks from which the other nodes may connect. Empty: all.
     pub peer_allow: Vec<String>,
     /// Networks from which the admin port may be reached. Empty: all.
@@ -89,7 +91,8 @@ pub(crate) struct Config {
     pub initial_members: Vec<String>,
     /// Peer addresses of a cluster to join; such a node never forms one.
     pub join: Vec<String>,
-    /// Whether a node that was removed joins again, as a new member, when it is started again.
+    /// Whether a node that was removed joins again, as a new member, when it is started again. Also lets a node that
+    /// `initial_members` does not name join those members.
     pub rejoin: bool,
     /// Longest job body in bytes; the same on all nodes.
     pub body_bytes_max: u32,
@@ -151,6 +154,7 @@ impl Default for Config {
             admin_auth: "none".to_owned(),
             admin_access: PathBuf::new(),
             listen_allow: Vec::new(),
+            proxy_protocol_from: Vec::new(),
             peer_allow: Vec::new(),
             admin_allow: Vec::new(),
             peer_tls: "off".to_owned(),

@@ -14,6 +14,8 @@ use crate::config::{Config, Mistake};
 pub(crate) struct Protection {
     /// Networks from which clients may connect.
     pub listen_allow: AllowList,
+    /// Networks whose client connections start with a PROXY header; empty for none.
+    pub proxy_protocol_from: AllowList,
     /// Networks from which other nodes may.
     pub peer_allow: AllowList,
     /// Networks from which the admin port may be reached.
@@ -101,6 +103,7 @@ impl Protection {
         let api_tls = on_port(keys, &config.api_tls, &config.api_tls_dir)?;
         Ok(Self {
             listen_allow: allow_list("listen_allow", &config.listen_allow)?,
+            proxy_protocol_from: allow_list("proxy_protocol_from", &config.proxy_protocol_from)?,
             peer_allow: allow_list("peer_allow", &config.peer_allow)?,
             admin_allow: allow_list("admin_allow", &config.admin_allow)?,
             admin_asks,

@@ -2,7 +2,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use trellis_types::limits::LINE_BYTES_MAX;
 
 use super::{
-    Counted, Refusal, Request,
+    Counted, Foreign, Refusal, Request,
     line::{self, Line, PutHead},
 };
 
@@ -22,6 +22,9 @@ pub struct Decoder {
     buffer: BytesMut,
     state: State,
     body_bytes_max: u32,
+    /// Consecutive empty lines so far, or `None` after the first command. Other protocols are only looked for before it:
+    /// later, the body of a malformed put may contain anything.
+    opening: Option<u8>,
 }
 
 /// What the next whole thing in the buffer is.
@@ -36,6 +39,8 @@ pub enum Step {
         /// The counter that it raises all the same.
         counts: Option<Counted>,
     },
+    /// The client speaks another protocol. All further input is discarded.
+    Foreign(Foreign),
     /// Nothing whole; feed more.
     NeedMore,
 }
@@ -50,6 +55,8 @@ enum State {
     Body(PutHead),
     /// The rest of a body that is too big, its trailer included.
     Swallow { left: u64 },
+    /// Everything after a [`Step::Foreign`].
+    Discard,
 }
 
 impl Decoder {
@@ -59,6 +66,7 @@ impl Decoder {
             buffer: BytesMut::new(),
             state: State::Line { scanned: 0 },
             body_bytes_max,
+            opening: Some(0),
         }
     }
 
@@ -114,6 +122,18 @@ impl Decoder {
                         continue;
                     };
                     let line = line::parse(&window[..length]);
+                    if let Some(empty_lines) = self.opening {
+                        if let Some(foreign) = Foreign::of(&window[..length], empty_lines) {
+                            self.buffer.clear();
+                            self.state = State::Discard;
+                            return Step::Foreign(foreign);
+                        }
+                        self.opening = match line {
+                            Ok(_) => None,
+                            Err(_) if length == 0 => Some(empty_lines.saturating_add(1)),
+                            Err(_) => Some(0),
+                        };
+                    }
                     self.buffer.advance(length + 2);
                     self.state = State::Line { scanned: 0 };
                     match line {
@@ -180,6 +200,10 @@ impl Decoder {
                         ttr,
                         body,
                     });
+                }
+                State::Discard => {
+                    self.buffer.clear();
+                    return Step::NeedMore;
                 }
                 State::Swallow { left } => {
                     let here = self.buffer.len() as u64;

@@ -9,6 +9,7 @@ pub mod yaml;
 mod counted;
 mod decimal;
 mod decoder;
+mod foreign;
 mod lexer;
 mod line;
 mod refusal;
@@ -17,6 +18,7 @@ mod request;
 
 pub use counted::Counted;
 pub use decoder::{Decoder, SHARED_BODY_BYTES_MIN, Step};
+pub use foreign::Foreign;
 pub use refusal::Refusal;
 pub use reply::Reply;
 pub use request::Request;

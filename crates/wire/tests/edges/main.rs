@@ -3,6 +3,7 @@
 
 mod bodies;
 mod counters;
+mod foreign;
 mod lines;
 
 use trellis_types::{Priority, Seconds, TubeName};

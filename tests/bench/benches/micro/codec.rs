@@ -23,8 +23,8 @@ fn decode(line: &[u8], count: u64) -> Cost {
             loop {
                 match decoder.step() {
                     Step::Request(_) => requests += 1,
-                    Step::Refuse { refusal, .. } => panic!("refused: {refusal:?}"),
                     Step::NeedMore => break,
+                    refused => panic!("refused: {refused:?}"),
                 }
             }
         }

@@ -1,0 +1,45 @@
+//! Connections that start with another protocol.
+
+use trellis_wire::beanstalk::{Decoder, Foreign, Step};
+
+use crate::{BODY_BYTES_MAX, drain, said};
+
+#[test]
+fn another_protocol_is_recognized_before_any_command_however_it_is_split() {
+    let long_url = format!("POST /{} HTTP/1.1\r\nhOST: a\r\n\r\n", "x".repeat(500));
+    for (start, expected) in [
+        (&b"POST / HTTP/1.1\r\n"[..], Foreign::Http),
+        (b"use /a HTTP/1.0\r\n", Foreign::Http),
+        (b"PRI * HTTP/2.0\r\n", Foreign::Http),
+        (long_url.as_bytes(), Foreign::Http),
+        (b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n", Foreign::Proxy),
+        (b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0\r\n", Foreign::Proxy),
+    ] {
+        let input = [start, b"delete 1\r\n"].concat();
+        for size in [1, 7, input.len()] {
+            let mut decoder = Decoder::new(BODY_BYTES_MAX);
+            let steps = input.chunks(size).flat_map(|chunk| {
+                decoder.feed(chunk);
+                drain(&mut decoder)
+            });
+            let rest: Vec<Step> = steps
+                .skip_while(|step| matches!(step, Step::Refuse { .. }))
+                .collect();
+            assert_eq!(rest, [Step::Foreign(expected)], "{}", start.escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn a_client_that_has_sent_a_command_is_never_mistaken_for_another_protocol() {
+    for input in [
+        &b"put 0 0 1 25\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n"[..],
+        b"put 0 0 1 1 x\r\nHost: a\r\n",
+        b"use a\r\nput x\r\nGET / HTTP/1.1\r\nPROXY UNKNOWN\r\n",
+        b"\r\nnonsense\r\n\r\n\0\r\n",
+    ] {
+        let steps = said(input);
+        let is_foreign = steps.iter().any(|step| matches!(step, Step::Foreign(_)));
+        assert!(!steps.is_empty() && !is_foreign, "{steps:?}");
+    }
+}
