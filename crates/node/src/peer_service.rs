@@ -151,6 +151,7 @@ impl Peer for PeerService {
             awaits: successor::awaited(state),
             succeeds: succeeds.map(convert::cluster_bytes),
             last_log: last_log.map(Into::into),
+            draining: *state.draining.borrow(),
         }))
     }
 

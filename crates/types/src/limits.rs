@@ -229,3 +229,6 @@ pub const WATCHED_FILE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Networks in one allow-list: each connection is compared with all of them.
 pub const ALLOW_LIST_MAX: usize = 1_000;
+
+/// Log entries that a voter may lag and still count as caught up. It acknowledges new entries only after these.
+pub const CAUGHT_UP_ENTRIES_MAX: u64 = 5_000;

@@ -211,7 +211,7 @@ fn puts(state: &SharedState) -> Check {
 
 /// Whether a leader that counts was heard lately enough. A leader hears itself for a while after it
 /// has lost its majority; what counts is when that last acknowledged it.
-fn leader(state: &SharedState) -> Check {
+pub(super) fn leader(state: &SharedState) -> Check {
     let core = state.core.get();
     let heard = state.leader_heard();
     let acknowledged = state

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
+use trellis_rpc::{Lane, pb};
+use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
 
-use super::Status;
+use super::{Status, health};
 use crate::{Members, membership::Stage};
 
 /// Between two looks at the others.
@@ -14,8 +17,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 /// How long balancers may take to notice that this node is not ready any more. Who comes until then is served.
 const NOTICED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Entries that a node may lack which others rely upon: it acknowledges new ones only after these.
-const LEVEL_ENTRIES: u64 = 5_000;
+/// How long another voter may take to report its state.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Members {
     /// As [`Self::drain`], after a wait of up to `limit` in all. Once is enough: a second call returns at once.
@@ -55,7 +58,7 @@ impl Members {
 
     /// Returns when the others can do without this node, or when no time is left.
     async fn wait_while_needed(&self, left: impl Fn() -> Duration) {
-        while let Some(why) = self.needed() {
+        while let Some(why) = self.needed().await {
             if left().is_zero() {
                 warn!(why, "stops all the same: no time is left");
                 break;
@@ -72,7 +75,7 @@ impl Members {
     async fn is_spared(&self, left: impl Fn() -> Duration) -> bool {
         let begin = crate::now();
         while crate::since(begin) < NOTICED_WITHIN && !left().is_zero() {
-            if self.needed().is_some() {
+            if self.needed().await.is_some() {
                 return false;
             }
             sleep(LOOK_AGAIN.min(left())).await;
@@ -81,14 +84,31 @@ impl Members {
     }
 
     /// Why the cluster can't do without this node now.
-    fn needed(&self) -> Option<String> {
-        // One that was removed knows only the members of before.
-        let is_over = matches!(*self.0.stage.borrow(), Stage::Stopped(_));
-        if is_over {
-            None
-        } else {
-            needed(&self.status())
+    async fn needed(&self) -> Option<String> {
+        // A node that was removed, or has not been admitted yet, does not vote.
+        if *self.0.stage.borrow() != Stage::Running {
+            return None;
         }
+        let why = needed(&self.status())?;
+        let peers = self.probe_voters().await;
+        let voters = self.0.membership().all_voters().len();
+        waiting_helps(health::leader(&self.0).ok, voters, &peers).then_some(why)
+    }
+
+    /// Asks the other voters directly, because the leader's table is stale when there is no leader. Returns the replies.
+    async fn probe_voters(&self) -> Vec<pb::HelloReply> {
+        let (state, membership) = (&self.0, self.0.membership());
+        let voters = membership
+            .members
+            .values()
+            .filter(|member| member.id != state.id() && membership.is_voter(member.id));
+        let probes = voters.map(async |member| {
+            let peer = state.peers.peer(member.id, &member.address, Lane::Control);
+            let reply = timeout(PROBE_TIMEOUT, peer.ok()?.hello(pb::HelloRequest::default())).await;
+            // A node that has lost its data answers at the same address with a new ID.
+            Some(reply.ok()?.ok()?.into_inner()).filter(|reply| reply.from == member.id.0)
+        });
+        join_all(probes).await.into_iter().flatten().collect()
     }
 
     fn leaves(&self, step: String) {
@@ -135,7 +155,7 @@ fn needed(status: &Status) -> Option<String> {
         .filter(|member| member.node != own.node)
         .partition(|member| {
             let applied = member.applied.unwrap_or_default();
-            member.present && applied + LEVEL_ENTRIES >= status.committed
+            member.present && applied + CAUGHT_UP_ENTRIES_MAX >= status.committed
         });
     let others = level.len() + away.len();
     let majority = others.div_ceil(2) + 1;
@@ -147,4 +167,45 @@ fn needed(status: &Status) -> Option<String> {
         "without this node there would be no majority: waiting for {}",
         names.join(", ")
     ))
+}
+
+/// Whether this node belongs to a majority that will go on serving clients. `peers` are the other voters that respond.
+fn waiting_helps(hears_leader: bool, voters: usize, peers: &[pb::HelloReply]) -> bool {
+    if !peers.is_empty() && peers.iter().all(|peer| peer.draining) {
+        return false;
+    }
+    // If a peer leads and this node does not hear it, the peer has a majority without this node.
+    let can_elect = (peers.len() + 1) * 2 > voters && !peers.iter().any(|peer| peer.leads);
+    hears_leader || can_elect
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_only_in_a_majority_with_a_node_that_stays() {
+        let peer = |state: &str| pb::HelloReply {
+            draining: state == "draining",
+            leads: state == "leading",
+            ..pb::HelloReply::default()
+        };
+        for (case, hears_leader, voters, peers, expected) in [
+            ("the other node stays", true, 3, &["leading"][..], true),
+            ("an election is under way", false, 3, &["following"], true),
+            ("a probe was lost", true, 3, &[], true),
+            ("one of two stays", true, 5, &["draining", "leading"], true),
+            ("all are leaving", true, 3, &["draining"], false),
+            ("alone", false, 3, &[], false),
+            ("in a minority", false, 5, &["following"], false),
+            ("cut off one way", false, 3, &["leading"], false),
+        ] {
+            let peers: Vec<_> = peers.iter().copied().map(peer).collect();
+            assert_eq!(
+                waiting_helps(hears_leader, voters, &peers),
+                expected,
+                "{case}"
+            );
+        }
+    }
 }

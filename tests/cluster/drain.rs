@@ -1,0 +1,59 @@
+//! `trellis drain --wait` waits for an absent voter only if that keeps the cluster available.
+
+use std::process::Stdio;
+
+use trellis_testkit::process::{Killed, trellis_binary, without_settings};
+use trellis_tests::{Nodes, wait_for};
+
+/// Starts a drain whose limit is far longer than the test waits.
+fn start_drain(nodes: &Nodes, node: usize) -> Killed {
+    let child = without_settings(&trellis_binary().expect("the binary was built"))
+        .args(["drain", "--wait", "600", "--addr"])
+        .arg(nodes.admin_address(node).to_string())
+        .stdout(Stdio::null())
+        .spawn();
+    Killed(child.expect("it runs"))
+}
+
+fn wait_for_step(nodes: &Nodes, node: usize, end: &str) {
+    wait_for(end, || match nodes.status(node)["drain"].as_str() {
+        Some(step) if step.ends_with(end) => Ok(()),
+        step => Err(step.map(str::to_owned)),
+    });
+}
+
+/// Node 2 is down, and node 0 waits for it.
+fn waiting_cluster() -> (Nodes, Killed) {
+    let mut nodes = Nodes::start(3);
+    nodes.kill(2);
+    let drain = start_drain(&nodes, 0);
+    wait_for_step(&nodes, 0, "waiting for trellis-2");
+    nodes.work(1, 1, "served while node 0 waits");
+    wait_for_step(&nodes, 0, "waiting for trellis-2");
+    (nodes, drain)
+}
+
+#[test]
+fn the_wait_ends_when_all_remaining_nodes_are_draining() {
+    let (nodes, _first) = waiting_cluster();
+    let _second = start_drain(&nodes, 1);
+    wait_for_step(&nodes, 0, "drained");
+    wait_for_step(&nodes, 1, "drained");
+}
+
+#[test]
+fn a_node_outside_a_majority_does_not_wait() {
+    let (mut nodes, _first) = waiting_cluster();
+    nodes.kill(1);
+    wait_for_step(&nodes, 0, "drained");
+
+    // After a restart it is not admitted to the cluster at all.
+    nodes.kill(0);
+    nodes.run(0);
+    wait_for("node that waits for its peers", || match nodes.status(0) {
+        status if status["stage"] == "hello" => Ok(()),
+        status => Err(status),
+    });
+    let _second = start_drain(&nodes, 0);
+    wait_for_step(&nodes, 0, "drained");
+}
