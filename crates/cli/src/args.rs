@@ -21,7 +21,7 @@ pub struct AdminArgs {
     )]
     pub addr: String,
     #[command(flatten)]
-    credentials: Credentials,
+    pub(crate) credentials: Credentials,
 }
 
 /// The admin endpoint of a specific node.

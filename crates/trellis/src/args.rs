@@ -8,7 +8,7 @@ pub(crate) use moving::{ExportArgs, ImportArgs};
 
 use clap::{ArgAction, Args, Parser, Subcommand};
 use trellis_cli::{
-    admin::{groups::GroupCommand, top::TubeOrder},
+    admin::{groups::GroupCommand, top::TubeOrder, upgrade::CheckArgs},
     args::{AdminArgs, CommonArgs, NodeArgs},
     confirm::ConfirmArgs,
     outgoing::{OutgoingCommand, SchedulesCommand, WebhooksCommand},
@@ -88,7 +88,7 @@ pub(crate) enum Command {
         #[command(subcommand)]
         what: GroupCommand,
     },
-    /// Bring an upgrade of the cluster to its end.
+    /// Check the cluster before an upgrade, or finish one.
     Upgrade {
         #[command(subcommand)]
         what: UpgradeCommand,
@@ -120,7 +120,7 @@ pub(crate) enum Command {
     /// Make a backup the first node of a new cluster, in an empty data folder. Flags and settings are those of
     /// `serve`: start it with them afterwards, and the other nodes with empty folders.
     Restore {
-        /// The backup; - is standard input.
+        /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
         /// For what runs before each start: do nothing, and succeed, if the folder holds a node or the others' cluster lives; else wait for
         /// all of `initial_members`, as a new cluster does.
@@ -138,6 +138,12 @@ pub(crate) enum Command {
         /// Give the cluster up, whose id this command shows, and make the node the first of a new one with all its jobs.
         #[arg(long, value_name = "CLUSTER")]
         give_up: Option<String>,
+        /// Succeed without changes if the data directory is empty or was already recovered from CLUSTER.
+        #[arg(long, requires = "give_up")]
+        if_needed: bool,
+        /// Succeed without changes unless this node's name is NAME, so that all pods can run the same command.
+        #[arg(long, value_name = "NAME")]
+        only_on: Option<String>,
         /// Even if the node is quarantined because its state differed from the others'.
         #[arg(long)]
         force: bool,
@@ -173,9 +179,15 @@ pub(crate) enum Command {
     },
     /// Ask a node whether it is ready; exit code 0 if it is, 1 if not.
     Health {
+        /// Retry for up to this long until the node is reachable and ready.
+        #[arg(long, value_name = "SECONDS", default_value_t = 0,
+              value_parser = clap::value_parser!(u64).range(..=604_800))]
+        wait: u64,
         #[command(flatten)]
         admin: NodeArgs,
     },
+    /// Do nothing until SIGTERM or SIGINT. Keeps a container without a shell running for `kubectl exec`.
+    Idle,
     /// Make tokens for who may change a cluster.
     Token {
         #[command(subcommand)]
@@ -211,7 +223,8 @@ pub(crate) enum TokenCommand {
         /// consume or admin with :QUEUE or :BEGINNING*.
         #[arg(long, value_name = "RIGHT", required = true, value_delimiter = ',')]
         rights: Vec<String>,
-        /// The file that `admin_access` names on the nodes; made if it is missing.
+        /// The file that `admin_access` names on the nodes; created if it is missing. With -, the entry is printed
+        /// after the token instead.
         #[arg(long, value_name = "FILE")]
         file: PathBuf,
         /// After so many days it is no good any more.
@@ -340,9 +353,30 @@ pub(crate) enum MemberCommand {
 pub(crate) enum BackupCommand {
     /// Save all jobs of the cluster as they are now, while it works.
     Save(SaveArgs),
+    /// List the backups in a directory, newest first.
+    List {
+        /// The directory.
+        directory: PathBuf,
+        /// Also read and verify each backup.
+        #[arg(long)]
+        verify: bool,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Copy a backup and check its checksums, for example into or out of a container that has no shell.
+    Copy {
+        /// A file, a directory for its latest valid backup, or - for standard input.
+        source: PathBuf,
+        /// A new file, a directory in which the copy is named after the backup's time, or - for standard output.
+        destination: PathBuf,
+        /// Replace the destination file if it exists.
+        #[arg(long)]
+        force: bool,
+    },
     /// Say what is in a backup, from its first and last lines.
     Info {
-        /// The backup; - is standard input.
+        /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
         /// Print JSON.
         #[arg(long)]
@@ -350,7 +384,7 @@ pub(crate) enum BackupCommand {
     },
     /// Read a whole backup and check all that is in it. Needs as much memory as a node with these jobs.
     Verify {
-        /// The backup; - is standard input.
+        /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
         /// Print JSON.
         #[arg(long)]
@@ -383,6 +417,8 @@ pub(crate) struct SaveArgs {
 /// What to do with an upgrade.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {
+    /// Check that all voters are available, so that restarting one node at a time keeps the quorum.
+    Check(CheckArgs),
     /// Use what the new version brings, now that every member runs it. After that no node can go back to
     /// the older version; without it the cluster does so by itself after a day.
     Finish {
@@ -395,7 +431,13 @@ pub(crate) enum UpgradeCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Say whether it has a mistake; exit code 78 if it has.
-    Check(Box<ServeArgs>),
+    Check {
+        /// Do not open the certificate and token files, which may exist only on the node's machine.
+        #[arg(long)]
+        skip_files: bool,
+        #[command(flatten)]
+        serve: Box<ServeArgs>,
+    },
     /// Print every setting with its value, as a file that `--config` accepts.
     Show(Box<ServeArgs>),
 }

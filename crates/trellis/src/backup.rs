@@ -1,5 +1,6 @@
 //! `trellis backup …`: saves, describes and checks backups.
 
+mod directory;
 mod keeping;
 pub(crate) mod text;
 
@@ -10,7 +11,7 @@ use std::{
     time::Instant,
 };
 
-use serde_json::json;
+use serde_json::{Value, json};
 use trellis_cli::output::print;
 use trellis_store::{BackupReader, BadBackup, end_of_backup, load};
 
@@ -19,13 +20,24 @@ use crate::{
     exit::{Exit, Failure},
     progress::Progress,
 };
+pub(crate) use directory::with_latest;
 pub(crate) use keeping::Target;
 
 /// `trellis backup …`
 pub(crate) fn run(what: BackupCommand) -> Result<(), Failure> {
     match what {
         BackupCommand::Save(args) => save(&args),
-        BackupCommand::Info { file, json } => info(&file, json),
+        BackupCommand::List {
+            directory,
+            verify,
+            json,
+        } => directory::list(&directory, verify, json),
+        BackupCommand::Copy {
+            source,
+            destination,
+            force,
+        } => copy(&directory::resolve(&source)?, &destination, force),
+        BackupCommand::Info { file, json } => info(&directory::resolve(&file)?, json),
         BackupCommand::Verify { file, json } => verify(&file, json),
     }
 }
@@ -49,16 +61,7 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
         error => bad(&name, &error),
     };
     let mut reader = BackupReader::open(admin.stream(path)?).map_err(failed)?;
-    let mut progress = Progress::new(args.json);
-    loop {
-        target.write(reader.raw())?;
-        if reader.end().is_some() {
-            break;
-        }
-        reader.next_block().map_err(failed)?;
-        progress.update_backup("saving", &reader);
-    }
-    drop(progress);
+    transfer(&mut reader, &mut target, args.json, failed)?;
     let file = target.finish()?;
     // Only for the metrics: the backup is there.
     let _ = admin.post("/v1/backup/kept", &json!({}));
@@ -81,6 +84,50 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
         false => print(&text::saved(&said)),
     }
     Ok(())
+}
+
+/// `trellis backup copy`
+fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
+    let (name, mut reader) = open(source)?;
+    // Retention goes by file name, so an old backup must not be named as a new one.
+    let mut target = match destination != Path::new("-") && destination.is_dir() {
+        true => Target::choose(
+            &destination.join(keeping::name_at(reader.head().written)),
+            force,
+            None,
+        ),
+        false => Target::choose(destination, force, None),
+    }?;
+    transfer(&mut reader, &mut target, false, |error| bad(&name, &error))?;
+    let summary = format!(
+        "copied {} jobs from {name} to {}\n",
+        reader.jobs(),
+        target.name()
+    );
+    match target.finish()? {
+        Some(_) => print(&summary),
+        // Standard output is the backup.
+        None => eprint!("{summary}"),
+    }
+    Ok(())
+}
+
+/// Writes a whole backup to `target`, checking the checksum of each block.
+fn transfer(
+    reader: &mut BackupReader<impl Read>,
+    target: &mut Target,
+    is_quiet: bool,
+    failed: impl Fn(BadBackup) -> Failure,
+) -> Result<(), Failure> {
+    let mut progress = Progress::new(is_quiet);
+    loop {
+        target.write(reader.raw())?;
+        if reader.end().is_some() {
+            return Ok(());
+        }
+        reader.next_block().map_err(&failed)?;
+        progress.update_backup("saving", reader);
+    }
 }
 
 /// Why a backup can't be used.
@@ -154,18 +201,28 @@ fn last_words(file: &Path) -> io::Result<(Option<trellis_rpc::pb::BackupEnd>, u6
 }
 
 /// `trellis backup verify`
-fn verify(file: &Path, as_json: bool) -> Result<(), Failure> {
-    let (name, mut reader) = open(file)?;
-    let mut progress = Progress::new(as_json);
-    let after = |reader: &BackupReader<_>| progress.update_backup("reading", reader);
-    load(&mut reader, |_, _| Ok(()), after).map_err(|error| bad(&name, &error))?;
-    drop(progress);
-    let said = text::facts(&name, reader.head(), reader.end(), reader.bytes());
+fn verify(path: &Path, as_json: bool) -> Result<(), Failure> {
+    let said = with_latest(path, |file| verified(file, as_json))?;
+    let name = said["file"].as_str().unwrap_or_default();
     match as_json {
         true => print(&format!("{said:#}\n")),
         false => print(&format!("{name} is sound\n{}", text::described(&said))),
     }
     Ok(())
+}
+
+/// Loads a backup as a restore would, and describes it.
+fn verified(file: &Path, is_quiet: bool) -> Result<Value, Failure> {
+    let (name, mut reader) = open(file)?;
+    let mut progress = Progress::new(is_quiet);
+    let after = |reader: &BackupReader<_>| progress.update_backup("reading", reader);
+    load(&mut reader, |_, _| Ok(()), after).map_err(|error| bad(&name, &error))?;
+    Ok(text::facts(
+        &name,
+        reader.head(),
+        reader.end(),
+        reader.bytes(),
+    ))
 }
 
 /// Writes to standard output, all of it or with an error.

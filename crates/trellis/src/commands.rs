@@ -1,4 +1,8 @@
-use std::path::Path;
+use std::{
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use serde_json::json;
 use trellis_cli::{
@@ -26,8 +30,16 @@ pub(crate) fn status(admin: &AdminArgs, as_json: bool) -> Result<(), Failure> {
 }
 
 /// `trellis health`
-pub(crate) fn health(admin: &NodeArgs) -> Result<(), Failure> {
-    let said = admin.connect()?.get("/readyz")?;
+pub(crate) fn health(admin: &NodeArgs, wait_seconds: u64) -> Result<(), Failure> {
+    let deadline = Instant::now() + Duration::from_secs(wait_seconds);
+    let said = loop {
+        // A new connection each time can reach another node behind the same name.
+        let response = admin.connect()?.get("/readyz");
+        if response.as_ref().is_ok_and(|it| it.status == 200) || Instant::now() >= deadline {
+            break response?;
+        }
+        thread::sleep(Duration::from_millis(250));
+    };
     print(&status::health(&said.body));
     if said.status == 200 {
         Ok(())

@@ -10,6 +10,7 @@ mod commands;
 mod config;
 mod drain;
 mod gather;
+mod idle;
 mod local;
 mod manual;
 mod memory;
@@ -29,7 +30,7 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use trellis_cli::{
-    admin::{groups, scale, top},
+    admin::{groups, scale, top, upgrade},
     exit, outgoing, project, queues, worker,
 };
 
@@ -77,6 +78,9 @@ fn main() -> ExitCode {
         Command::Upgrade {
             what: UpgradeCommand::Finish { admin },
         } => commands::finish_upgrade(&admin),
+        Command::Upgrade {
+            what: UpgradeCommand::Check(args),
+        } => upgrade::check(&args),
         Command::Import(args) => moving::import(&args),
         Command::Export(args) => moving::export(&args),
         Command::Snapshot { admin } => commands::snapshot(&admin),
@@ -89,10 +93,19 @@ fn main() -> ExitCode {
         } => restore::run(&file, if_empty, json, &serve),
         Command::Recover {
             give_up,
+            if_needed,
+            only_on,
             force,
             json,
             serve,
-        } => recover::run(&serve, give_up.as_deref(), force, json),
+        } => recover::run(
+            &serve,
+            give_up.as_deref(),
+            if_needed,
+            only_on.as_deref(),
+            force,
+            json,
+        ),
         Command::Drain { wait: None, admin } => commands::drain(&admin),
         Command::Drain {
             wait: Some(seconds),
@@ -104,7 +117,8 @@ fn main() -> ExitCode {
             force,
             admin,
         } => commands::rebuild(&admin, data_dir.as_deref(), force),
-        Command::Health { admin } => commands::health(&admin),
+        Command::Health { wait, admin } => commands::health(&admin, wait),
+        Command::Idle => idle::run(),
         Command::Token { what } => token::run(what),
         Command::Config { what } => config_command(what),
         Command::Completions { shell } => {
@@ -155,12 +169,14 @@ fn tubes(what: TubesCommand) -> Result<(), Failure> {
 /// `trellis config …`
 fn config_command(what: ConfigCommand) -> Result<(), Failure> {
     match what {
-        ConfigCommand::Check(args) => {
-            let (_, settings) = settings_of(&args)?;
+        ConfigCommand::Check { skip_files, serve } => {
+            let (_, settings) = settings_of(&serve)?;
             if let Some(doubt) = settings.doubts.first() {
                 return Err(doubt.clone().into());
             }
-            Guards::open(&settings)?;
+            if !skip_files {
+                Guards::open(&settings)?;
+            }
             println!("the configuration of {} is sound", settings.name);
         }
         ConfigCommand::Show(args) => {

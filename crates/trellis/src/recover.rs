@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use trellis_cli::output::print;
 use trellis_consensus::{Member, Position};
 use trellis_node::membership::Sighting;
-use trellis_store::{StoreOptions, Survivor};
+use trellis_store::{OpenError, StoreOptions, Survivor};
 use trellis_types::NodeId;
 
 use crate::{
@@ -22,13 +22,39 @@ use crate::{
 pub(crate) fn run(
     args: &ServeArgs,
     give_up: Option<&str>,
+    if_needed: bool,
+    only_on: Option<&str>,
     force: bool,
     as_json: bool,
 ) -> Result<(), Failure> {
     let (_, settings) = settings_of(args)?;
     let folder = &settings.data_dir;
+    let skip = |why: String| {
+        match as_json {
+            true => print(&format!(
+                "{:#}\n",
+                json!({ "recovered": false, "why": why })
+            )),
+            false => print(&format!("nothing to do: {why}\n")),
+        }
+        Ok(())
+    };
+    if let Some(name) = only_on.filter(|name| *name != settings.name) {
+        return skip(format!("this node is {}, not {name}", settings.name));
+    }
     serve::private();
-    let survivor = Survivor::open(folder, StoreOptions::default()).map_err(storage::refused)?;
+    let survivor = match Survivor::open(folder, StoreOptions::default()) {
+        Err(OpenError::NoNode { .. }) if if_needed => {
+            return skip(format!("{} contains no cluster data", folder.display()));
+        }
+        result => result.map_err(storage::refused)?,
+    };
+    let previous = survivor.identity().succeeds.map(|it| it.to_string());
+    if let (true, Some(previous), Some(named)) = (if_needed, previous, give_up)
+        && previous.eq_ignore_ascii_case(named)
+    {
+        return skip(format!("this node has already replaced cluster {previous}"));
+    }
     let others = ask_others(&settings, &survivor)?;
     let cluster = survivor
         .identity()
@@ -59,6 +85,7 @@ pub(crate) fn run(
         Failure::new(Exit::Disk, why)
     })?;
     if as_json {
+        said["recovered"] = true.into();
         said["new_cluster"] = new.to_string().into();
         print(&format!("{said:#}\n"));
     } else {

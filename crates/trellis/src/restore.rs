@@ -34,7 +34,6 @@ pub(crate) fn run(
     serve: &ServeArgs,
 ) -> Result<(), Failure> {
     let (_, settings) = settings_of(serve)?;
-    let folder = &settings.data_dir;
     if let Some(why) = nothing_to_do(&settings, if_empty)? {
         match as_json {
             true => print(&format!("{:#}\n", json!({ "restored": false, "why": why }))),
@@ -43,6 +42,12 @@ pub(crate) fn run(
         return Ok(());
     }
     crate::serve::private();
+    // A failed restore leaves the data directory empty, so an older backup can follow.
+    backup::with_latest(file, |file| restore_file(file, &settings, as_json))
+}
+
+fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), Failure> {
+    let folder = &settings.data_dir;
     let (name, mut reader) = backup::open(file)?;
     let head = reader.head().clone();
     if !as_json {

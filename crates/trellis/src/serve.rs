@@ -6,7 +6,7 @@ mod inherited;
 mod leave;
 pub(crate) mod protect;
 mod removed;
-mod signals;
+pub(crate) mod signals;
 pub(crate) mod storage;
 mod supervisor;
 
@@ -261,6 +261,7 @@ fn door_settings(settings: &Settings) -> DoorSettings {
     let (idle, interval, probes) = settings.keepalive;
     DoorSettings {
         allow: settings.protection.listen_allow.clone(),
+        proxies: settings.protection.proxy_protocol_from.clone(),
         body_bytes_max: settings.body_bytes_max,
         keep_alive: KeepAlive {
             idle,

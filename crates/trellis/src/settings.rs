@@ -184,10 +184,12 @@ impl Settings {
         for text in &config.join {
             host_port("join", text)?;
         }
-        if !initial_members.is_empty()
-            && config.join.is_empty()
-            && !initial_members.contains_key(&name)
-        {
+        let mut join = config.join.clone();
+        // Lets all nodes share one configuration, including those that are added later.
+        if config.rejoin && join.is_empty() && !initial_members.contains_key(&name) {
+            join = std::mem::take(&mut initial_members).into_values().collect();
+        }
+        if !initial_members.is_empty() && join.is_empty() && !initial_members.contains_key(&name) {
             let names: Vec<&str> = initial_members.keys().map(String::as_str).collect();
             return Err(Mistake::new(
                 "name",
@@ -207,10 +209,10 @@ impl Settings {
             .iter()
             .filter(|(member, _)| **member != name)
             .map(|(_, address)| address)
-            .chain(&config.join);
+            .chain(&join);
         reachable(&peer_address, others.clone())?;
         doubts.extend(listens_to(peer_listen, &peer_address, others).err());
-        if initial_members.is_empty() && config.join.is_empty() {
+        if initial_members.is_empty() && join.is_empty() {
             initial_members.insert(name.clone(), peer_address.clone());
         }
 
@@ -292,7 +294,7 @@ impl Settings {
             adf,
             push: outgoing::check(config)?,
             initial_members,
-            join: config.join.clone(),
+            join,
             rejoin: config.rejoin,
             body_bytes_max,
             connections_max: connections as usize,

@@ -24,6 +24,12 @@ pub(crate) fn run(what: TokenCommand) -> Result<(), Failure> {
     } = what;
     let token =
         GeneratedToken::new(&name, &rights, days).map_err(|why| Failure::new(Exit::Usage, why))?;
+    if file == Path::new("-") {
+        AccessFile::check(&token.entry)
+            .map_err(|why| Failure::new(Exit::Usage, format!("the token's entry{why}")))?;
+        print(&format!("{}\n{}", token.secret, token.entry));
+        return Ok(());
+    }
     append(&file, &token.entry)?;
     print(&format!("{}\n", token.secret));
     // Beside the token, so that `TOKEN=$(trellis token create …)` holds nothing else.

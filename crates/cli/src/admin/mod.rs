@@ -4,3 +4,4 @@ pub mod groups;
 pub mod scale;
 pub mod status;
 pub mod top;
+pub mod upgrade;

@@ -10,14 +10,18 @@ use serde_json::{Value, json};
 
 use crate::{
     args::AdminArgs,
+    client::{AdminResponse, Client},
     exit::{Exit, Failure},
-    output::print,
+    output::{notice, print},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Long enough for a new node to copy the whole state.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Outlasts an election or a restart. No membership change is possible without a quorum.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Node {
@@ -36,13 +40,21 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
     let mut deadline = Instant::now() + STEP_TIMEOUT;
     let mut previous = Step::Done;
     loop {
-        let nodes = numbered(&cluster.get("/v1/members")?.into_result()?)?;
+        let nodes = numbered(&members_with_quorum(&cluster)?)?;
         let step = next(&nodes, to);
         if step != previous {
             deadline = Instant::now() + STEP_TIMEOUT;
             last_error.clear();
         }
         match &step {
+            // A node that is still forming its cluster lists no members.
+            _ if nodes.is_empty() => {
+                let reason = "this node is not a member of a cluster yet";
+                if last_error != reason {
+                    notice(&format!("waiting: {reason}"));
+                    last_error = reason.to_owned();
+                }
+            }
             Step::Done => {
                 let voters = if to == 1 { "voter" } else { "voters" };
                 print(&format!("{to} {voters}, all present\n"));
@@ -51,9 +63,8 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
             Step::Remove(name) => {
                 // Two voters are a step on the way to one.
                 let path = format!("/v1/members/{name}?force={}", to == 1);
-                match cluster.delete(&path)?.into_result() {
-                    Ok(_) => print(&format!("{name} is removed\n")),
-                    Err(failure) => last_error = failure.message,
+                if is_accepted(cluster.delete(&path)?, &mut last_error)? {
+                    print(&format!("{name} is removed\n"));
                 }
             }
             // The node may join by itself, wait for this invitation, or not be running yet.
@@ -62,9 +73,7 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
                     print(&format!("waiting for {name} at {address}\n"));
                 }
                 let response = cluster.post("/v1/members", &json!({ "address": address }))?;
-                if let Err(failure) = response.into_result() {
-                    last_error = failure.message;
-                }
+                is_accepted(response, &mut last_error)?;
             }
             Step::Wait(name) => {
                 if step != previous {
@@ -81,6 +90,58 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
         }
         previous = step;
         thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Reads the members, and waits up to [`QUORUM_TIMEOUT`] until a majority of the voters is present.
+fn members_with_quorum(cluster: &Client) -> Result<Value, Failure> {
+    let deadline = Instant::now() + QUORUM_TIMEOUT;
+    let mut is_announced = false;
+    loop {
+        let members = cluster.get("/v1/members")?.into_result()?;
+        let Some(absent) = missing_for_quorum(&members) else {
+            return Ok(members);
+        };
+        if Instant::now() >= deadline {
+            let reason = format!(
+                "cannot change members without a quorum: start {absent}, or use `trellis recover` if their data is lost"
+            );
+            return Err(Failure::new(Exit::Failed, reason));
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            let seconds = QUORUM_TIMEOUT.as_secs();
+            notice(&format!(
+                "no quorum: waiting up to {seconds} s for {absent}"
+            ));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// The absent voters, if the others are not a majority.
+fn missing_for_quorum(members: &Value) -> Option<String> {
+    let members = members["members"].as_array()?.iter();
+    let (present, absent): (Vec<_>, Vec<_>) = members
+        .filter(|member| member["voter"] == true)
+        .partition(|member| member["present"] == true);
+    let mut names: Vec<&str> = absent.iter().filter_map(|it| it["name"].as_str()).collect();
+    names.sort_unstable();
+    (!absent.is_empty() && present.len() <= absent.len()).then(|| names.join(", "))
+}
+
+/// Prints a refusal unless it repeats the last one. Fails if a retry cannot succeed.
+fn is_accepted(response: AdminResponse, last_error: &mut String) -> Result<bool, Failure> {
+    let is_denied = matches!(response.status, 401 | 403);
+    match response.into_result() {
+        Ok(_) => Ok(true),
+        Err(failure) if is_denied => Err(failure),
+        Err(failure) => {
+            if failure.message != *last_error {
+                notice(&format!("retrying: {}", failure.message));
+                *last_error = failure.message;
+            }
+            Ok(false)
+        }
     }
 }
 
@@ -139,20 +200,25 @@ fn renumbered(name: &str, from: u64, to: u64) -> String {
     format!("{stem}{to}")
 }
 
+/// The number at the end of a node's name.
+pub(super) fn ordinal(name: &str) -> Result<u64, Failure> {
+    let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
+    name[stem.len()..].parse().map_err(|_| {
+        let reason = format!(
+            "the name {name:?} ends in no number, so it cannot be scaled by count; \
+             use `trellis member add` and `trellis member remove`"
+        );
+        Failure::new(Exit::Failed, reason)
+    })
+}
+
 /// Indexes the members by the numeric suffix of their names.
 fn numbered(members: &Value) -> Result<BTreeMap<u64, Node>, Failure> {
     let mut nodes = BTreeMap::new();
     for member in members["members"].as_array().into_iter().flatten() {
         let text = |key: &str| member[key].as_str().unwrap_or_default().to_owned();
         let name = text("name");
-        let digits = name.len() - name.trim_end_matches(|c: char| c.is_ascii_digit()).len();
-        let Ok(number) = name[name.len() - digits..].parse() else {
-            let reason = format!(
-                "the name {name:?} ends in no number, so nobody can tell who is to go or to come; \
-                 `trellis member add` and `trellis member remove` take names"
-            );
-            return Err(Failure::new(Exit::Failed, reason));
-        };
+        let number = ordinal(&name)?;
         let node = Node {
             name,
             address: text("address"),
@@ -234,6 +300,29 @@ mod tests {
         assert_eq!(next(&cluster(&[1, 2, 3]), 5), invited);
         let between = Step::Invite("q-1".into(), "q-1.peers:11301".into());
         assert_eq!(next(&cluster(&[0, 2]), 3), between);
+    }
+
+    #[test]
+    fn a_quorum_is_more_than_half_of_the_voters() {
+        let missing = |present: &[bool]| {
+            let member = |(number, present)| json!({ "name": format!("q-{number}"), "voter": number < 4, "present": present });
+            let members: Vec<Value> = present.iter().enumerate().map(member).collect();
+            missing_for_quorum(&json!({ "members": members }))
+        };
+        assert_eq!(missing(&[]), None);
+        assert_eq!(missing(&[true, true, false]), None);
+        let tie = [true, true, false, false, true];
+        assert_eq!(missing(&tie).as_deref(), Some("q-2, q-3"));
+    }
+
+    #[test]
+    fn a_missing_permission_is_not_retried() {
+        let accepted = |status| {
+            let body = json!({ "error": "refused" });
+            is_accepted(AdminResponse { status, body }, &mut String::new()).ok()
+        };
+        let found = [200, 409, 401, 403].map(accepted);
+        assert_eq!(found, [Some(true), Some(false), None, None]);
     }
 
     #[test]

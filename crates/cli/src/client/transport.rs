@@ -35,7 +35,7 @@ impl Client {
     }
 
     /// A read timeout detects a failed machine, whose connections stay open.
-    pub(super) fn with_read_timeout(
+    pub(crate) fn with_read_timeout(
         address: &str,
         credentials: &Credentials,
         read_timeout: Option<Duration>,

@@ -4,5 +4,6 @@ pub(crate) mod json;
 pub(crate) mod table;
 mod text;
 
+pub use table::aligned;
 pub(crate) use text::{duration, notice, unreachable_groups};
 pub use text::{message_count, print, value_text};

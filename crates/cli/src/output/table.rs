@@ -3,7 +3,7 @@
 use super::text::duration;
 
 /// Formats rows as left-aligned columns.
-pub(crate) fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
+pub fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
     let width = |at: usize| {
         rows.iter()
             .map(|row| row[at].chars().count())

@@ -17,10 +17,10 @@ use super::Cli;
 /// Commands that only read.
 const READ_ONLY: &str = "status, top, health, completions, config check, config show, queues list, queues stats, \
     queues messages, queues dead-letters, schedules list, outgoing show, tubes list, tubes jobs, member list, \
-    group list, backup info, backup verify";
+    group list, backup info, backup list, backup verify, upgrade check";
 
 /// Commands that start or reconfigure nodes, or that a healthy node never refuses.
-const EXEMPT: &str = "serve, local, restore, recover, rebuild, drain, scale, snapshot, upgrade finish, member add, \
+const EXEMPT: &str = "serve, local, idle, restore, recover, rebuild, drain, scale, snapshot, upgrade finish, member add, \
     member unbind, group add, group replace, outgoing pause, outgoing resume";
 
 /// Lines that would change something without `--dry-run`.
@@ -104,6 +104,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("import --backup missing --to $NODE", "missing"),
     ("export missing --binlog fresh", "missing"),
     ("backup save missing/file", "missing"),
+    ("backup copy input backup", "input"),
     (
         "token create ann --rights nonsense --file fresh",
         "nonsense",

@@ -16,10 +16,10 @@ use crate::{
 };
 
 /// Begins and ends the names that `save` gives.
-const NAMED: (&str, &str) = ("trellis-", ".trellis");
+pub(super) const NAMED: (&str, &str) = ("trellis-", ".trellis");
 
 /// Ends the name of a backup that is not whole yet.
-const PART: &str = ".part";
+pub(super) const PART: &str = ".part";
 
 /// Where the bytes of a backup go.
 pub(crate) enum Target {
@@ -150,7 +150,7 @@ fn folder_of(path: &Path) -> &Path {
 }
 
 /// The name of a backup that is made at `ms`: the order of names is that of time.
-fn name_at(ms: u64) -> String {
+pub(super) fn name_at(ms: u64) -> String {
     let time: String = utc::shown(ms)
         .chars()
         .filter(|letter| !matches!(letter, '-' | ':'))

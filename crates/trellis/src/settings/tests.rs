@@ -65,6 +65,21 @@ fn a_node_outside_its_own_list_of_members_is_a_mistake() {
 }
 
 #[test]
+fn with_rejoin_a_node_outside_the_initial_members_joins_them() {
+    let settings = |member: &str| {
+        let settings = check(|config| {
+            config.initial_members = vec![format!("{member}=127.0.0.1:1")];
+            config.rejoin = true;
+        });
+        settings.expect("valid settings")
+    };
+    let added = settings("other");
+    assert_eq!(added.join, ["127.0.0.1:1"]);
+    assert!(added.initial_members.is_empty());
+    assert!(settings("trellis-0").join.is_empty());
+}
+
+#[test]
 fn no_two_addresses_are_the_same() {
     let found = check(|config| config.port = 11301).expect_err("peers are there");
     assert_eq!(

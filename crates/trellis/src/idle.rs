@@ -1,0 +1,20 @@
+//! `trellis idle`: keeps a container running, so that offline commands can be executed in it.
+
+use crate::{
+    exit::{Exit, Failure},
+    serve::signals::{Signals, Told},
+};
+
+/// Returns at the first signal that would stop a node.
+pub(crate) fn run() -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+        .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
+    runtime.block_on(async {
+        let mut signals = Signals::new()?;
+        eprintln!("idle until SIGTERM or SIGINT; no node is running");
+        while signals.next().await != Told::Stop {}
+        Ok(())
+    })
+}
