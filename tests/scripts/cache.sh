@@ -5,7 +5,7 @@ CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$BUILD_CACHE/target}
 export BUILD_CACHE CARGO_TARGET_DIR
 # rustup's own place, where a login shell would have put it on the path.
 [ ! -d "${CARGO_HOME:-$HOME/.cargo}/bin" ] || PATH=${CARGO_HOME:-$HOME/.cargo}/bin:$PATH
-# The cargo-nextest that install.sh provides.
-PATH=$BUILD_CACHE/nextest/bin:$PATH
+# The Rust toolchain, cargo-nextest and actionlint that install.sh provides.
+PATH=$BUILD_CACHE/rust/bin:$BUILD_CACHE/actionlint/bin:$BUILD_CACHE/nextest/bin:$PATH
 export PATH
 mkdir -p "$BUILD_CACHE"

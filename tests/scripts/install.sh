@@ -1,16 +1,19 @@
 #!/bin/sh
-# Installs what this system lacks of Debian's or Ubuntu's packages, and says in one line what it can't install.
+# Installs missing dependencies on Debian or Ubuntu.
 #
-#   sh tests/scripts/install.sh build      a C++ compiler, libclang, cargo, nc: enough to build, run and try it
-#   sh tests/scripts/install.sh test       and the services and tools that the tests use
-#   sh tests/scripts/install.sh clients    and the client libraries of six languages, into the cache, and a browser
-#   sh tests/scripts/install.sh nextest    the build tools, and the test runner in the cache
-#   sh tests/scripts/install.sh dashboard  what checks the dashboard's files: Node.js, and npm packages in the cache
-#   sh tests/scripts/install.sh deploy     what checks deploy/: promtool, haproxy, dpkg-dev, and Helm and Python packages in the cache
-#   sh tests/scripts/install.sh peers      what `make bench-peers` compares with: as much of it as is to be had
+#   sh tests/scripts/install.sh rust       a Rust toolchain in the build cache, unless the system has a recent one
+#   sh tests/scripts/install.sh build      rust, a C++ compiler, libclang and nc
+#   sh tests/scripts/install.sh test       build, and the services and tools that the tests use
+#   sh tests/scripts/install.sh clients    test, the client libraries of six languages, and a browser
+#   sh tests/scripts/install.sh nextest    build, and the test runner
+#   sh tests/scripts/install.sh dashboard  Node.js and the npm packages that check the dashboard
+#   sh tests/scripts/install.sh deploy     the tools that check deploy/: promtool, HAProxy, dpkg-dev, Helm, Python packages
+#   sh tests/scripts/install.sh package    build, dpkg-dev and Helm
+#   sh tests/scripts/install.sh scripts    actionlint and ShellCheck
+#   sh tests/scripts/install.sh peers      the servers that `make bench-peers` compares with, where available
 #
-# It asks for nothing: as root it calls apt-get, else it tries sudo without a password. A second run that finds
-# everything in place takes no time and asks no package registry.
+# It never prompts: it runs apt-get as root or through passwordless sudo. Everything else goes into the build cache. If
+# nothing is missing, it makes no network request.
 set -eu
 
 cd "$(dirname "$0")/../.."
@@ -33,7 +36,6 @@ missing_tools() {
 }
 
 knows_package() { apt-cache show "$1" 2>/dev/null | grep -q '^Package:'; }
-update_packages() { [ "$(id -u)" = 0 ] && apt-get update >/dev/null 2>&1; }
 
 apt_install() {
     [ $# -gt 0 ] || return 0
@@ -64,19 +66,34 @@ rust_is_new_enough() {
     [ "$(printf '%s\n%s\n' "$rust_wanted" "$found" | sort -V | head -n 1)" = "$rust_wanted" ]
 }
 
+# Runs rustup's installer with its directories in the build cache, so the user's toolchains, default and shell profile
+# stay unchanged. RUSTUP_UPDATE_ROOT and RUSTUP_DIST_SERVER select a mirror, as they do for rustup.
 install_rust() {
     rust_is_new_enough && return 0
-    # Only newer releases have this package (Debian 13, Ubuntu 24.04).
-    if ! has rustup && has apt-cache && { knows_package rustup || { update_packages && knows_package rustup; }; }; then
-        apt_install rustup
-    fi
-    if has rustup; then
-        say "install: rustup toolchain install stable"
-        if rustup toolchain install stable --profile minimal --component clippy --component rustfmt >&2; then
-            rustup default stable >&2
-        fi
-    fi
-    rust_is_new_enough || die "missing: Rust $rust_wanted or newer, and this system's packages have none; install it with rustup (rustup.rs) and run again"
+    # shellcheck disable=SC2046
+    apt_install $(missing_tools curl=curl) $([ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates)
+    place=$BUILD_CACHE/rust
+    host=$(uname -m)-unknown-linux-gnu
+    url=${RUSTUP_UPDATE_ROOT:-https://static.rust-lang.org/rustup}/dist/$host/rustup-init
+    advice="install Rust $rust_wanted or newer yourself and run this again"
+    say "install: Rust $rust_wanted into $place"
+    rm -rf "$place"
+    mkdir -p "$place"
+    for suffix in "" .sha256; do
+        curl --fail --silent --show-error --location --proto-redir =https --retry 3 --connect-timeout 30 \
+            --output "$place/rustup-init$suffix" "$url$suffix" || die "cannot download $url$suffix; $advice"
+    done
+    [ "$(sha256sum <"$place/rustup-init" | cut -c 1-64)" = "$(cut -c 1-64 "$place/rustup-init.sha256")" ] ||
+        die "$url does not match its checksum"
+    chmod +x "$place/rustup-init"
+    # The installer's closing text tells the user to change PATH, which does not apply here.
+    env -u RUSTUP_TOOLCHAIN RUSTUP_HOME="$place/rustup" CARGO_HOME="$place/cargo" RUSTUP_INIT_SKIP_PATH_CHECK=yes \
+        "$place/rustup-init" -y --no-modify-path --default-host "$host" --default-toolchain "$rust_wanted" \
+        --profile minimal --component clippy --component rustfmt >/dev/null </dev/null || die "rustup-init failed; $advice"
+    # Linked last, so an interrupted installation is never used. Unlike rustup's proxies, these need no RUSTUP_HOME.
+    ln -s "rustup/toolchains/$rust_wanted-$host/bin" "$place/bin"
+    hash -r
+    rust_is_new_enough || die "the toolchain in $place does not run; $advice"
 }
 
 install_build() {
@@ -107,7 +124,7 @@ install_test() {
     # shellcheck disable=SC2046
     apt_install $(missing_tools \
         beanstalkd=beanstalkd haproxy=haproxy ip=iproute2 iptables=iptables faketime=faketime \
-        mkfs.ext4=e2fsprogs)
+        mkfs.ext4=e2fsprogs curl=curl jq=jq)
     has beanstalkd && has haproxy
 }
 
@@ -117,8 +134,10 @@ install_clients() {
         $(python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv) \
         $(for p in php-pda-pheanstalk ruby-beaneater; do installed "$p" || echo "$p"; done) \
         $(installed php-laravel-framework || ! knows_package php-laravel-framework || echo php-laravel-framework)
+    has nginx || [ -x /usr/sbin/nginx ] || without_services apt_install nginx-light
     sh tests/clients/build.sh
     # Ubuntu's package is a mere signpost, so another browser is as good (CHROMIUM says where it is).
+    # shellcheck disable=SC2046
     [ -n "${CHROMIUM:-}" ] || has google-chrome || apt_install $(missing_tools chromium=chromium)
     install_dashboard
 }
@@ -183,6 +202,31 @@ install_deploy() {
     install_helm
 }
 
+install_package() {
+    install_build
+    # shellcheck disable=SC2046
+    apt_install $(missing_tools dpkg-shlibdeps=dpkg-dev)
+    mkdir -p "$BUILD_CACHE/deploy/bin"
+    install_helm
+}
+
+# Debian has no actionlint. conda-forge has a binary; without micromamba it is compiled.
+install_scripts() {
+    # shellcheck disable=SC2046
+    apt_install $(missing_tools shellcheck=shellcheck)
+    version=1.7.12
+    place=$BUILD_CACHE/actionlint
+    has actionlint && return 0
+    if has micromamba; then
+        say "install: micromamba create actionlint $version"
+        micromamba create --yes --quiet --prefix "$place" --channel conda-forge "actionlint=$version" >&2 && return 0
+    fi
+    has go || apt_install golang-go ca-certificates
+    say "install: go install actionlint $version"
+    { go=$(go_of_modules) && GOTOOLCHAIN=auto GOBIN=$place/bin "$go" install "github.com/rhysd/actionlint/cmd/actionlint@v$version" >&2; } ||
+        die "cannot install actionlint $version"
+}
+
 # One by one, and none is a must: the benchmark names in one line what it does not find.
 install_peers() {
     for pair in beanstalkd=beanstalkd strace=strace redis-server=redis-server etcd=etcd-server rabbitmq-server=rabbitmq-server; do
@@ -217,12 +261,15 @@ go_of_modules() {
 }
 
 case $group in
+    rust) install_rust ;;
     build) install_build ;;
     test) install_build; install_test ;;
     clients) install_build; install_test; install_clients ;;
     nextest) install_build; install_nextest ;;
     dashboard) install_dashboard ;;
     deploy) install_deploy ;;
+    package) install_package ;;
+    scripts) install_scripts ;;
     peers) install_peers ;;
-    *) die "unknown group '$group': build, test, clients, nextest, dashboard, deploy or peers" ;;
+    *) die "unknown group '$group': rust, build, test, clients, nextest, dashboard, deploy, package, scripts or peers" ;;
 esac
