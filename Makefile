@@ -1,7 +1,7 @@
-# Two commands do everything on a fresh Debian or Ubuntu: `make run` and `make test`.
+# `make run` and `make test` install everything they need on a fresh Debian or Ubuntu.
 #
-# The build lives in $(BUILD_CACHE) (default ~/.cache/trellis), outside the checkout. The first build compiles
-# RocksDB and takes about a quarter of an hour on two cores; later ones take seconds to minutes.
+# Build output goes to $(BUILD_CACHE) (default ~/.cache/trellis), outside the checkout. The first build compiles RocksDB
+# and takes about 15 minutes on two cores.
 
 SHELL := /bin/sh
 CARGO := sh tests/scripts/cargo.sh
@@ -15,43 +15,54 @@ SEED ?= 1
 SECONDS ?= 60
 CRATES ?= service
 
-.PHONY: help run test quick check build install bench bench-peers bench-scale bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard screenshots kustomize package k8s-check compose-check api-check
+.PHONY: help run test quick check build install bench bench-peers bench-scale bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check
+
+define HELP
+Build and run
+  run              Build and start a local cluster; Ctrl-C stops it (NODES=$(NODES) BASE_PORT=$(BASE_PORT) DATA_DIR=$(DATA_DIR))
+  build            Build trellis and trellis-bench
+  install          Build trellis and copy it to PREFIX/bin (PREFIX=$(PREFIX) DESTDIR=)
+  package          Build the archive, Debian package, chart and image (OUT=$(OUT) IMAGE_REPOSITORY=trellis)
+  clean-data       Delete the data of "make run" (DATA_DIR=$(DATA_DIR))
+
+Develop
+  test             Run the tests
+  quick            Check formatting and conventions, and run the in-process tests of some crates (CRATES="$(CRATES)")
+  check            Check formatting, conventions and clippy, and run the next three targets
+  check-deploy     Check the files in deploy/
+  check-dashboard  Type-check and lint the dashboard
+  check-scripts    Lint the GitHub workflows and the installation and packaging scripts
+  fmt              Format the Rust code
+  deny             Check the licenses and advisories of dependencies (needs cargo-deny)
+  kustomize        Regenerate deploy/kustomize from the chart
+  reference        Regenerate docs/reference from the code
+  screenshots      Regenerate docs/images (BASE_PORT=$(BASE_PORT))
+
+Longer tests
+  k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
+  compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
+  api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
+  model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
+  sim              Simulate whole nodes with faults (SEEDS=1..50 SECONDS=40; SEED=n replays one run)
+  soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
+  chaos            Inject faults into real clusters; 20 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
+                   faults; STORY=name for one scenario, STORY=groups:name to run it with two groups)
+  disks            Run nodes on faulty disks; 15 minutes, needs root (DISKS="power-cut slow-follower" SEED=$(SEED) CUTS=10)
+  seeded-bugs      Verify that the tests detect deliberate bugs; 30 minutes (BUGS=name,name; INSTRUMENTS=name,name
+                   selects other test suites)
+  fault-report     Regenerate docs/fault-report.md from the results of these tests
+  fuzz             Fuzz the protocol decoders (needs cargo-fuzz and a nightly compiler)
+
+Benchmarks (BENCH="..." passes further arguments)
+  bench            Compare Trellis with beanstalkd
+  bench-peers      Compare Trellis with other durable queues; 15 minutes, or hours with FULL=1 (PEERS="redis etcd"
+                   LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3)
+  bench-scale      Measure with many tubes, connections and jobs (ONLY="ready storms" JOBS=10000000 GONE=5000000 MINUTES=10)
+  bench-micro      Measure the time and allocations of apply, encoding, decoding and the log (BENCH="apply put")
+endef
 
 help:
-	@echo 'make run     build, start a cluster of $(NODES) nodes on loopback, say where to connect (Ctrl-C stops it); knobs: NODES BASE_PORT DATA_DIR'
-	@echo 'make build   build trellis and trellis-bench, start nothing'
-	@echo 'make install build trellis and copy it to $(PREFIX)/bin; knobs: PREFIX DESTDIR'
-	@echo 'make test    run the tests (installs what they need)'
-	@echo 'make quick   formatting, conventions and the in-process tests of some crates (CRATES="$(CRATES)")'
-	@echo 'make check   formatting, clippy, conventions, what is in deploy/, and the dashboard (make check-deploy, make check-dashboard: one alone)'
-	@echo 'make package program, Debian package, chart and image of one version, in $(OUT)'
-	@echo 'make k8s-check  the chart on a real Kubernetes, with clients at work while things go wrong (IMAGE=registry/trellis:tag)'
-	@echo 'make compose-check  nodes behind HAProxy, killed, drained and upgraded $(ROUNDS) times under load, as root'
-	@echo 'make api-check  ask a node whatever the description of its HTTP API allows and forbids (EXAMPLES=30 SEED=$(SEED))'
-	@echo 'make fmt     format the source'
-	@echo 'make deny    licences and advisories of dependencies (needs cargo-deny)'
-	@echo 'make screenshots  the pictures in docs/images, from a cluster of its own (BASE_PORT)'
-	@echo 'make clean-data  delete what "make run" keeps in $(DATA_DIR)'
-	@echo
-	@echo 'make model   the protocol in every order that a small world allows (SEED=$(SEED) SECONDS=$(SECONDS) for the walks)'
-	@echo 'make sim     whole nodes in simulated time, with faults (SEEDS=first..last, 1..50 by default; SEED=n to replay one; SECONDS=40 of faults in each)'
-	@echo 'make soak    kill and freeze nodes under load, $(ROUNDS) times each, as root; count what is missing (ROUNDS=n)'
-	@echo 'make chaos   real clusters broken in every way this machine allows, about 20 minutes, as root (SEED=n; MINUTES=n for pairs'
-	@echo '             of faults drawn by the seed; STORY=name for one, STORY=groups:name for the same with two groups of nodes)'
-	@echo 'make disks   nodes on disks that lose, fail, lie and hang, a quarter of an hour, as root'
-	@echo '             (DISKS="power-cut slow-follower" for some stories; SEED=$(SEED) CUTS=10)'
-	@echo 'make seeded-bugs  plant one classic bug after the other and see that a suite finds it, half an hour (BUGS=name,name'
-	@echo '             for some; INSTRUMENTS=name,name to look with others than expected)'
-	@echo 'make fault-report  write docs/fault-report.md from what these left behind'
-	@echo 'make fuzz    feed the decoder what nobody would say (needs cargo-fuzz and a nightly compiler)'
-	@echo
-	@echo 'make bench   Trellis beside beanstalkd, in one table'
-	@echo 'make bench-peers  Trellis beside every durable queue that Debian and Go have, about a quarter of an hour; knobs:'
-	@echo '             PEERS="redis etcd" LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3'
-	@echo '             (FULL=1: every load with 256 bytes and 8 KiB, some hours)'
-	@echo 'make bench-scale  much of everything: tubes, connections, jobs, bytes (ONLY="ready storms" JOBS=10000000 GONE=5000000 MINUTES=10)'
-	@echo 'make bench-micro  time and allocations of apply, encoding, decoding and the log, for each command (BENCH="apply put")'
-	@echo '             BENCH="..." hands further arguments to the others'
+	@: $(info $(HELP))
 
 run:
 	@sh tests/scripts/install.sh build
@@ -67,7 +78,7 @@ build:
 
 install:
 	@d="$(DESTDIR)$(PREFIX)/bin"; until [ -e "$$d" ]; do d=$$(dirname "$$d"); done; [ -w "$$d" ] || \
-		{ echo "install: you may not write to $$d; PREFIX=\$$HOME/.local is yours" >&2; exit 1; }
+		{ echo "install: $$d is not writable; try PREFIX=\$$HOME/.local" >&2; exit 1; }
 	@sh tests/scripts/install.sh build
 	@sh tests/scripts/first.sh
 	@$(CARGO) build --release --package trellis --bin trellis
@@ -89,7 +100,7 @@ quick:
 	@$(CARGO) xtask tidy
 	@$(CARGO) nextest run --profile quick $(addprefix --package=,$(patsubst trellis-trellis,trellis,$(CRATES:%=trellis-%)))
 
-check: check-deploy check-dashboard
+check: check-deploy check-dashboard check-scripts
 	@sh tests/scripts/install.sh build
 	@$(CARGO) fmt --all --check
 	@$(CARGO) xtask tidy
@@ -98,29 +109,35 @@ check: check-deploy check-dashboard
 fmt:
 	@$(CARGO) fmt --all
 
-# Chart, alerts, dashboard and balancer, without a cluster.
+# Checks the chart, alert rules, Grafana dashboard and load balancer configuration without a cluster.
 check-deploy:
 	@sh tests/scripts/install.sh deploy
 	@. tests/scripts/cache.sh; "$$BUILD_CACHE/deploy/bin/python" deploy/tests/check.py
 
-# Types and style of the page that every node serves, and of its tests.
 check-dashboard:
 	@sh tests/scripts/install.sh dashboard
 	@sh tests/dashboard/check.sh
+
+check-scripts:
+	@sh tests/scripts/install.sh scripts
+	@. tests/scripts/cache.sh; actionlint
+	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh
+
+reference:
+	@sh tests/scripts/install.sh build
+	@UPDATE_REFERENCE=1 $(CARGO) test --workspace --bin trellis reference::
 
 screenshots: build
 	@sh tests/scripts/install.sh clients
 	@. tests/scripts/cache.sh; mkdir -p docs/images; sh tests/dashboard/run.sh screenshots.js "$$CARGO_TARGET_DIR/release/trellis" docs/images $(BASE_PORT)
 
-# Program, Debian package, chart and image of one version.
 package:
-	@sh tests/scripts/install.sh build
-	@sh tests/scripts/install.sh deploy
+	@sh tests/scripts/install.sh package
 	@sh tests/scripts/first.sh
-	@$(CARGO) build --release --package trellis --bin trellis
-	@. tests/scripts/cache.sh; sh deploy/package.sh "$$CARGO_TARGET_DIR/release/trellis" $(OUT)
+	@$(CARGO) build --locked --release --package trellis --bin trellis
+	@. tests/scripts/cache.sh; sh deploy/package.sh "$$CARGO_TARGET_DIR/release/trellis" "$(OUT)"
 
-# The Compose file's cluster in network namespaces, as root.
+# Runs the Compose file's cluster in network namespaces.
 compose-check: build
 	@sh tests/scripts/install.sh deploy
 	@. tests/scripts/cache.sh; TRELLIS_BIN="$$CARGO_TARGET_DIR/release/trellis" "$$BUILD_CACHE/deploy/bin/python" deploy/tests/compose_check.py $(ROUNDS)
@@ -128,11 +145,10 @@ compose-check: build
 api-check: build
 	@. tests/scripts/cache.sh; EXAMPLES=$(or $(EXAMPLES),30) SEED=$(SEED) sh tests/scripts/api.sh "$$CARGO_TARGET_DIR/release/trellis"
 
-# On any cluster that kubectl reaches: deploy/tests/k8s_check.py says what it needs.
+# Uses the current kubectl context. See deploy/tests/k8s_check.py for the requirements.
 k8s-check:
 	@IMAGE='$(IMAGE)' python3 deploy/tests/k8s_check.py
 
-# What deploy/kustomize has is rendered from the chart.
 kustomize:
 	@sh tests/scripts/install.sh deploy
 	@. tests/scripts/cache.sh; "$$BUILD_CACHE/deploy/bin/python" deploy/tests/check.py --write
@@ -141,7 +157,7 @@ bench: build
 	@sh tests/scripts/install.sh test
 	@. tests/scripts/cache.sh; $(CARGO) run --quiet --release --package trellis-bench --bin trellis-bench -- side-by-side --trellis "$$CARGO_TARGET_DIR/release/trellis" $(BENCH)
 
-# Only what was asked for: SECONDS and ROUNDS have other defaults elsewhere.
+# SECONDS and ROUNDS are passed on only if the user set them, because the benchmark has its own defaults.
 asked = $(if $(filter command environment,$(firstword $(origin $(1)))),$($(1)))
 PEERS_KNOBS = $(if $(PEERS),--peers "$(PEERS)") $(if $(LOADS),--loads "$(LOADS)") $(if $(CONNECTIONS),--connections "$(CONNECTIONS)") \
 	$(if $(DEPTH),--depth $(DEPTH)) $(if $(BYTES),--body-bytes $(BYTES)) $(if $(FULL),--full) \
@@ -161,7 +177,7 @@ bench-micro:
 	@sh tests/scripts/install.sh build
 	@$(CARGO) bench --quiet --package trellis-bench --bench micro -- $(if $(BENCH),"$(BENCH)")
 
-# Release builds, so that the gaps are those of a real cluster.
+# Uses release builds, so that the measured pauses are realistic.
 soak:
 	@sh tests/scripts/install.sh test
 	@$(CARGO) build --release --package trellis --bin trellis
@@ -170,7 +186,7 @@ soak:
 		$(CARGO) test --release --package trellis-tests --test long -- --nocapture --test-threads 1
 	@$(CARGO) test --release --package trellis-node --test idle_hour
 
-# Release builds: at least 500 acknowledged operations a second are demanded.
+# Uses release builds, because a run must reach 500 acknowledged operations per second.
 chaos:
 	@sh tests/scripts/install.sh test
 	@$(CARGO) build --release --package trellis --bin trellis --package trellis-chaos --package trellis-chaos-disk
@@ -178,19 +194,19 @@ chaos:
 		--results "$$BUILD_CACHE/results/chaos.jsonl" --keep "$$BUILD_CACHE/kept" --seed $(SEED) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(STORY),--story '$(STORY)') $(CHAOS)
 
-# Results of all instruments lie in one folder.
+# All suites write their results to the same directory.
 fault-report:
 	@$(CARGO) build --release --package trellis-chaos --bin trellis-chaos
 	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/release/trellis-chaos" report --results "$$BUILD_CACHE/results" --out docs/fault-report.md
 
-# Minutes: every state of the small worlds, a walk through random ones, every rule dropped in turn.
+# Explores small configurations exhaustively and larger ones randomly, then removes each protocol rule in turn.
 model:
 	@sh tests/scripts/install.sh build
 	@$(CARGO) run --quiet --release --package trellis-sim -- model exhaustive
 	@$(CARGO) run --quiet --release --package trellis-sim -- model walk --seed $(SEED) --seconds $(SECONDS)
 	@$(CARGO) run --quiet --release --package trellis-sim -- model mutations --seed $(SEED)
 
-# Whole nodes in simulated time: SEEDS=first..last, or SEED=n alone, whose history is kept. SECONDS of faults in each.
+# With SEED=n, the run's history is kept.
 sim:
 	@sh tests/scripts/install.sh build
 	@$(CARGO) build --quiet --release --package trellis-sim
@@ -198,13 +214,12 @@ sim:
 		$(if $(filter command,$(origin SEED)),--seed $(SEED),--seeds $(or $(SEEDS),1..50) --results "$$BUILD_CACHE/results/sim.jsonl") \
 		$(if $(filter command,$(origin SECONDS)),--seconds $(SECONDS)) --histories "$$BUILD_CACHE/kept/sim" $(SIM)
 
-# Half an hour; BUGS=name,name for some, INSTRUMENTS=name,name to look with others than expected.
 seeded-bugs:
 	@sh tests/scripts/install.sh test
 	@. tests/scripts/cache.sh; SEEDED_RESULTS="$$BUILD_CACHE/results/seeded-bugs.jsonl" \
 		$(CARGO) xtask seeded-bugs $(if $(BUGS),--only $(BUGS)) $(if $(INSTRUMENTS),--with $(INSTRUMENTS))
 
-# A quarter of an hour; slow-follower alone is two minutes and wants an idle machine.
+# The slow-follower scenario needs an idle machine.
 disks:
 	@sh tests/scripts/install.sh build
 	@$(CARGO) build --release --package trellis --package trellis-chaos-disk --bins
@@ -215,7 +230,7 @@ fuzz:
 	@cd crates/wire && cargo +nightly fuzz run decoder -- -max_total_time=60
 	@cd crates/wire && cargo +nightly fuzz run adf -- -max_total_time=60
 
-# Advisories last: they are fetched from their own repository, which may not be in reach.
+# Advisories come last, because their database may be unreachable.
 deny:
 	@cargo deny check licenses bans sources
 	@cargo deny check advisories

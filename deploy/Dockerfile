@@ -16,7 +16,7 @@ RUN --mount=type=cache,target=/cache \
 
 # The C and C++ libraries, certificates, and a user called nonroot (65532).
 FROM gcr.io/distroless/cc-debian12:nonroot
-ARG VERSION=0.1.0
+ARG VERSION=0.2.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="trellis" \
       org.opencontainers.image.description="A replicated, highly available beanstalkd" \

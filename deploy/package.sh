@@ -1,21 +1,26 @@
 #!/bin/sh
-# Makes all packages of the version that Cargo.toml names, in one folder: `make package` runs it.
+# Packages a binary of the version in Cargo.toml. `make package` runs this script.
 #
-#   sh deploy/package.sh BINARY FOLDER
+#   sh deploy/package.sh BINARY DIRECTORY
 #
-# The Debian package, the program in a tar file, the chart, and, where docker, podman or buildah is there, the image.
+# Writes a tar archive, a Debian package, the chart and SHA256SUMS, and builds the image if docker, podman or buildah is
+# available. IMAGE_REPOSITORY (default: trellis) names the image and becomes the chart's default.
 set -eu
 
 cd "$(dirname "$0")/.."
 . tests/scripts/cache.sh
 binary=$1 out=$2
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
+repository=${IMAGE_REPOSITORY:-trellis}
 arch=$(dpkg --print-architecture)
 say() { printf '%s\n' "$*" >&2; }
 
 case $("$binary" --version) in
     *" $version") ;;
     *) say "package: $binary is $("$binary" --version), and Cargo.toml says $version"; exit 1 ;;
+esac
+case $repository in
+    *[!a-z0-9._/:-]*) say "package: IMAGE_REPOSITORY must be a lowercase image name, such as registry.example/trellis"; exit 1 ;;
 esac
 mkdir -p "$out"
 work=$(mktemp -d)
@@ -38,7 +43,7 @@ gzip -9n "$root"/usr/share/man/man1/*
 "$binary" completions zsh >"$root/usr/share/zsh/vendor-completions/_trellis"
 "$binary" completions fish >"$root/usr/share/fish/vendor_completions.d/trellis.fish"
 install -m 755 deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm "$root/DEBIAN/"
-# It names the libraries that the program needs, and wants a source package's file for it.
+# dpkg-shlibdeps lists the required libraries, and needs a source package's control file.
 mkdir "$work/debian"
 printf 'Source: trellis\n\nPackage: trellis\nArchitecture: any\n' >"$work/debian/control"
 needs=$(cd "$work" && dpkg-shlibdeps -O root/usr/bin/trellis 2>/dev/null | sed -n 's/^shlibs:Depends=//p')
@@ -48,7 +53,7 @@ Version: $version
 Architecture: $arch
 Maintainer: The Trellis developers <trellis@localhost>
 Installed-Size: $(du -sk "$root" | cut -f 1)
-Depends: $needs, adduser, init-system-helpers
+Depends: $needs, adduser, ca-certificates, init-system-helpers
 Section: net
 Priority: optional
 Description: replicated, highly available beanstalkd
@@ -58,17 +63,22 @@ CONTROL
 dpkg-deb --root-owner-group --build "$root" "$out/trellis_${version}_$arch.deb" >/dev/null
 
 # The chart
-PATH=$PATH:$BUILD_CACHE/deploy/bin helm package deploy/chart/trellis --destination "$out" >/dev/null
+cp -R deploy/chart/trellis "$work/chart"
+sed -i "/^image:/,/^[^ ]/s|^  repository: .*|  repository: $repository|" "$work/chart/values.yaml"
+grep -qxF "  repository: $repository" "$work/chart/values.yaml" || { say "package: values.yaml has no image.repository"; exit 1; }
+PATH=$PATH:$BUILD_CACHE/deploy/bin helm package "$work/chart" --version "$version" --app-version "$version" --destination "$out" >/dev/null
+
+(cd "$out" && sha256sum "trellis-$version-linux-$arch.tar.gz" "trellis_${version}_$arch.deb" "trellis-$version.tgz" >SHA256SUMS)
 
 # The image
 for engine in docker podman buildah; do
-    command -v $engine >/dev/null && $engine info >/dev/null 2>&1 || continue
+    $engine info >/dev/null 2>&1 || continue
     cp "$root/usr/bin/trellis" "$work/trellis"
     [ $engine = docker ] && format= || format='--format docker'
     # shellcheck disable=SC2086 # no word or two
     $engine build --quiet $format --file deploy/Dockerfile --build-context "build=$work" --build-arg "VERSION=$version" \
-        --build-arg "REVISION=$(git rev-parse HEAD)" --tag "trellis:$version" . >/dev/null && image=trellis:$version && break
-    say "package: $engine can't build the image; the packages beside it are there"
+        --build-arg "REVISION=$(git rev-parse HEAD)" --tag "$repository:$version" . >/dev/null && image=$repository:$version && break
+    say "package: $engine failed to build the image; the other packages are complete"
 done
 ls -sh "$out" >&2
-say "image: ${image:-none, for want of docker, podman or buildah}"
+say "image: ${image:-not built (needs docker, podman or buildah)}"

@@ -1,0 +1,115 @@
+# Pushing the tag vVERSION publishes the version in Cargo.toml under this repository's name.
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]*"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  version:
+    runs-on: ubuntu-24.04
+    outputs:
+      version: ${{ steps.names.outputs.version }}
+      image: ${{ steps.names.outputs.image }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: names
+        name: Compare the tag with Cargo.toml
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          grep -qxF "version = \"$version\"" Cargo.toml || { echo "::error::Cargo.toml does not have version $version"; exit 1; }
+          echo "version=$version" >>"$GITHUB_OUTPUT"
+          echo "image=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
+
+  test:
+    needs: version
+    uses: ./.github/workflows/ci.yml
+
+  package:
+    needs: version
+    strategy:
+      matrix:
+        include:
+          - {arch: amd64, runner: ubuntu-24.04, page_bits: 12}
+          # jemalloc only runs on kernels whose page size is at most the one it was built for.
+          - {arch: arm64, runner: ubuntu-24.04-arm, page_bits: 16}
+    runs-on: ${{ matrix.runner }}
+    # The oldest supported C library, which is also the image's.
+    container: debian:12
+    timeout-minutes: 120
+    steps:
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make package
+        env:
+          IMAGE_REPOSITORY: ${{ needs.version.outputs.image }}
+          JEMALLOC_SYS_WITH_LG_PAGE: ${{ matrix.page_bits }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.arch }}
+          path: dist
+          if-no-files-found: error
+
+  publish:
+    needs: [version, test, package]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+      packages: write
+    env:
+      VERSION: ${{ needs.version.outputs.version }}
+      IMAGE: ${{ needs.version.outputs.image }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          path: artifacts
+      - name: Collect the packages
+        run: |
+          mkdir dist
+          for arch in amd64 arm64; do
+            (cd "artifacts/$arch" && sha256sum --check SHA256SUMS)
+            cp "artifacts/$arch"/trellis* dist/
+          done
+          (cd dist && sha256sum trellis* >SHA256SUMS)
+      - name: Log in to the registry
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+      # The final stage of the Dockerfile only copies files, so it needs no emulation.
+      - name: Push the image
+        run: |
+          for arch in amd64 arm64; do
+            binary=$(mktemp -d)
+            tar --extract --file "dist/trellis-$VERSION-linux-$arch.tar.gz" --directory "$binary"
+            docker build --file deploy/Dockerfile --platform "linux/$arch" --build-context "build=$binary" \
+              --build-arg "VERSION=$VERSION" --build-arg "REVISION=$GITHUB_SHA" \
+              --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" --tag "$IMAGE:$VERSION-$arch" .
+          done
+          docker run --rm "$IMAGE:$VERSION-amd64" --version
+          docker push "$IMAGE:$VERSION-amd64"
+          docker push "$IMAGE:$VERSION-arm64"
+          docker buildx imagetools create --tag "$IMAGE:$VERSION" "$IMAGE:$VERSION-amd64" "$IMAGE:$VERSION-arm64"
+      - name: Push the chart
+        run: helm push "dist/trellis-$VERSION.tgz" "oci://$IMAGE/charts"
+      - name: Create the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "Trellis $VERSION" \
+            --notes "Image: \`$IMAGE:$VERSION\`. Chart: \`oci://$IMAGE/charts/trellis\`. See the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
