@@ -432,3 +432,39 @@ fn a_pull_that_is_repeated_while_it_waits_is_refused() {
     client().does("rpush", "2", "q", "hello");
     assert_eq!(pulled(client().ask("pull", "same", "q", "")).0, "hello");
 }
+
+#[test]
+fn the_original_client_is_served_and_pages_and_link_checkers_change_nothing() {
+    let nodes = nodes(1);
+    let address = port(&nodes, 0);
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    let handshake = "GET /queue/bin HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+    stream.write_all(handshake.as_bytes()).expect("written");
+    let lines = std::io::BufRead::lines(std::io::BufReader::new(stream)).map_while(Result::ok);
+    let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+    assert!(
+        head.iter()
+            .any(|line| line.starts_with("Sec-WebSocket-Accept: ")),
+        "{head:?}"
+    );
+
+    let request = |method, action: &str, header| {
+        http(
+            address,
+            method,
+            &format!("/queue/{action}?queue=q&requestid=1"),
+            header,
+            b"x",
+        )
+    };
+    assert_eq!(request("POST", "rpush", "").0, 200);
+    assert_eq!(request("HEAD", "clear.json", "").0, 405);
+    assert_eq!(
+        request("GET", "clear.json", "referer: http://other.example/\r\n").0,
+        403
+    );
+    let count: serde_json::Value =
+        serde_json::from_slice(&request("GET", "count", "").1).expect("JSON");
+    assert_eq!(count["count"], 1, "{count}");
+}

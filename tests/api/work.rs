@@ -282,3 +282,51 @@ fn a_worker_needs_a_token_for_each_queue_for_as_long_as_it_works() {
     });
     assert_eq!(left["in_flight"], 0);
 }
+
+#[test]
+fn a_batch_leaves_as_soon_as_it_cannot_grow() {
+    let cluster = cluster(1, &[]);
+    for (queue, concurrency, size) in [("full", 100, 5), ("limited", 3, 3)] {
+        // A batch that waited for its time would outlast the test's patience.
+        let settings = json!({"concurrency": concurrency, "processing_timeout_s": 600});
+        does(&cluster, 0, "PUT", &format!("/queues/{queue}"), settings);
+        send(&cluster, queue, 0..1);
+        let subscription =
+            json!({"queue": queue, "max_batch_size": 5, "max_batch_wait_ms": 60_000});
+        let mut worker = Worker::of(&cluster, 0, &[subscription]);
+        wait_for("the first message", || {
+            let shown = does(&cluster, 0, "GET", &format!("/queues/{queue}"), Value::Null);
+            (shown["in_flight"] == 1).then_some(()).ok_or(shown)
+        });
+        send(&cluster, queue, 1..20);
+        assert_eq!(worker.batch().2.len(), size);
+    }
+}
+
+#[test]
+fn a_javascript_worker_can_send_long_errors_and_leave_cleanly() {
+    let cluster = cluster(1, &[]);
+    does(
+        &cluster,
+        0,
+        "PUT",
+        "/queues/mail",
+        json!({"retry_delay_s": 0}),
+    );
+    send(&cluster, "mail", 0..1);
+    let mut worker = Worker::of(&cluster, 0, &[json!({"queue": "mail"})]);
+    let (number, ..) = worker.batch();
+    worker.say(&json!({"batch": number, "error": "x".repeat(70_000)}));
+    worker.batch();
+    let frame = CloseFrame {
+        code: CloseCode::from(4001),
+        reason: "".into(),
+    };
+    worker.0.close(Some(frame)).expect("it is open");
+
+    let mut next = Worker::of(&cluster, 0, &[json!({"queue": "mail"})]);
+    let (number, ..) = next.batch();
+    assert_eq!(totals(&cluster, "mail"), [0, 1]);
+    next.say(&json!({"batch": number, "error": "x".repeat(1_100_000)}));
+    assert_eq!(next.hears(), Err(Some(CloseCode::Size)));
+}

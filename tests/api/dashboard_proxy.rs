@@ -1,0 +1,89 @@
+//! The manual's nginx configuration, in front of a node.
+
+use std::{
+    fs,
+    net::{SocketAddr, TcpStream},
+    process::{Child, Command},
+    time::Duration,
+};
+
+use serde_json::json;
+use trellis_testkit::{
+    admin::ask_as,
+    process::{Cluster, free_port, temporary_folder, trellis_binary},
+};
+use trellis_tests::{user::user, wait_for};
+
+struct Nginx(Child);
+
+impl Drop for Nginx {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[test]
+fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
+    let settings = [("TRELLIS_API_HOSTS", "ops.example")];
+    let cluster =
+        Cluster::start_in(&trellis_binary().expect("a binary"), 1, &settings).expect("a node");
+    user(&cluster, 0).does("PUT", "/queues/schedule%2Freport", json!({}));
+
+    let manual = include_str!("../../docs/dashboard.md");
+    let location = manual
+        .split("```nginx")
+        .nth(1)
+        .and_then(|rest| rest.split("```").next());
+    let location = location
+        .expect("an nginx block")
+        .replace("127.0.0.1:11303", &cluster.api_address(0).to_string());
+    let (folder, port) = (
+        temporary_folder().expect("a directory"),
+        free_port().expect("a port"),
+    );
+    let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path {kind};"))
+        .concat();
+    let config = format!(
+        "daemon off; master_process off; pid pid; events {{}}\n\
+         http {{ access_log off; {temporary} server {{ listen 127.0.0.1:{port}; {location} }} }}"
+    );
+    fs::write(folder.path().join("nginx.conf"), config).expect("written");
+    let mut nginx = Command::new("nginx");
+    // Debian installs it outside of an ordinary user's path.
+    nginx.env(
+        "PATH",
+        format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default()),
+    );
+    nginx
+        .arg("-p")
+        .arg(folder.path())
+        .args(["-e", "stderr", "-c", "nginx.conf"]);
+    let _nginx = Nginx(nginx.spawn().expect("nginx is installed"));
+    let proxy = SocketAddr::from(([127, 0, 0, 1], port));
+    wait_for("nginx", || TcpStream::connect(proxy));
+
+    let (host, origin) = (
+        format!("ops.example:{port}"),
+        format!("http://ops.example:{port}"),
+    );
+    for (method, path, status) in [
+        ("GET", "", 200),
+        ("GET", "v1/queues/schedule%2Freport/messages?limit=1", 200),
+        ("GET", "v1/queues/schedule%2Freport/messages?limit=0", 400),
+        ("POST", "v1/queues/schedule%2Freport/pause", 204),
+    ] {
+        let (path, headers) = (
+            format!("/ops/trellis/{path}"),
+            [("Host", host.as_str()), ("Origin", &origin)],
+        );
+        let response = ask_as(proxy, method, &path, &headers, "", Duration::from_secs(30))
+            .expect("a response");
+        assert_eq!(
+            response.status, status,
+            "{method} {path}: {}",
+            response.body
+        );
+    }
+    tungstenite::connect(format!("ws://{proxy}/ops/trellis/v1/work")).expect("a WebSocket");
+}

@@ -1,0 +1,171 @@
+//! Tokens, host names and malformed requests on the API port.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::{Value, json};
+use trellis_testkit::process::{Cluster, trellis_binary};
+use trellis_tests::{
+    user::{User, text, user},
+    wait_for,
+};
+
+/// Requests that come through a proxy need a token.
+const SETTINGS: [(&str, &str); 3] = [
+    ("TRELLIS_API_AUTH", "remote"),
+    ("TRELLIS_API_HOSTS", "queue.example"),
+    ("TRELLIS_LOG", "info"),
+];
+const PROXIED: (&str, &str) = ("X-Forwarded-For", "192.0.2.7");
+
+fn start(groups: u16) -> Cluster {
+    let binary = trellis_binary().expect("the binary was built");
+    let cluster = match groups {
+        1 => Cluster::start_in(&binary, 1, &SETTINGS),
+        _ => Cluster::start_groups_in(&binary, (groups, 1), &SETTINGS),
+    };
+    let cluster = cluster.expect("a cluster");
+    user(&cluster, 0).does("PUT", "/queues/q", json!({"max_retries": 0}));
+    cluster
+}
+
+/// Returns the path and the `Authorization` header of a new token.
+fn token(admin: User<'_>, permission: &str) -> (String, String) {
+    let created = admin.does(
+        "POST",
+        "/tokens",
+        json!({"name": "a\nb", "rights": [permission]}),
+    );
+    (
+        format!("/tokens/{}", text(&created["id"])),
+        format!("Bearer {}", text(&created["token"])),
+    )
+}
+
+fn post(client: User<'_>, bearer: &str, path: &str, body: &Value) -> (u16, Value) {
+    let headers = [PROXIED, ("Authorization", bearer), ("Idempotency-Key", "1")];
+    client.ask_with("POST", path, &headers, body)
+}
+
+/// Sends raw bytes and returns the response, after which the server must close the connection.
+fn exchange(cluster: &Cluster, request: &str) -> String {
+    let mut stream = TcpStream::connect(cluster.api_address(0)).expect("it listens");
+    stream
+        .set_read_timeout(Some(Duration::from_secs(20)))
+        .expect("a timeout");
+    stream.write_all(request.as_bytes()).expect("written");
+    let mut response = String::new();
+    stream
+        .read_to_string(&mut response)
+        .expect("a response before the body's timeout");
+    response
+}
+
+#[test]
+fn a_revoked_token_gets_nothing_from_a_waiting_pull_in_any_group() {
+    let cluster = start(2);
+    let admin = user(&cluster, 0);
+    for node in [0, 1] {
+        let (path, bearer) = token(admin, "consume:q");
+        let client = user(&cluster, node);
+        thread::scope(|scope| {
+            let pull =
+                scope.spawn(|| post(client, &bearer, "/queues/q/pull", &json!({"wait_s": 60})));
+            wait_for("the pull", || {
+                let queue = admin.does("GET", "/queues/q", Value::Null);
+                (queue["waiting"] == 1).then_some(()).ok_or(queue)
+            });
+            admin.does("DELETE", &path, Value::Null);
+            // The promise is about time, so this waits for the two seconds to be over.
+            let revoked = Instant::now();
+            wait_for("two seconds", || {
+                (revoked.elapsed().as_secs() >= 2)
+                    .then_some(())
+                    .ok_or("not yet")
+            });
+            let others: Vec<_> = (0..20)
+                .map(|_| scope.spawn(|| post(client, &bearer, "/queues/q/settle", &json!({})).0))
+                .collect();
+            assert!(
+                others
+                    .into_iter()
+                    .all(|other| other.join().expect("a status") == 401)
+            );
+            admin.does("POST", "/queues/q/messages", json!({"body": node}));
+            assert_eq!(pull.join().expect("a response").0, 401);
+        });
+        let message = &admin.does("POST", "/queues/q/pull", json!({}))["messages"][0];
+        assert_eq!(
+            (&message["body"], &message["failures"]),
+            (&json!(node), &json!(0))
+        );
+    }
+    let log = cluster.log();
+    assert!(
+        log.contains("token created") && log.contains("token revoked"),
+        "{log}"
+    );
+    assert!(!log.contains("trl_") && !log.contains("\nb"), "{log}");
+}
+
+#[test]
+fn each_token_has_its_own_idempotency_keys_at_every_node() {
+    let cluster = start(2);
+    let tokens = [0, 1].map(|_| token(user(&cluster, 0), "produce:q").1);
+    let send = |node, bearer: &str| {
+        let (status, sent) = post(
+            user(&cluster, node),
+            bearer,
+            "/queues/q/messages",
+            &json!({"body": 1}),
+        );
+        assert_eq!(status, 200, "{sent}");
+        text(&sent["messages"][0]["id"])
+    };
+    assert_ne!(send(0, &tokens[0]), send(0, &tokens[1]));
+    assert_eq!(send(1, &tokens[0]), send(0, &tokens[0]));
+}
+
+#[test]
+fn refusals_name_their_cause_and_need_no_body() {
+    let cluster = start(1);
+    let head =
+        |more: &str| format!("POST /v1/queues/q/messages HTTP/1.1\r\nHost: localhost\r\n{more}");
+    for (request, status) in [
+        (
+            head("Via: proxy\r\nTransfer-Encoding: chunked\r\n\r\n"),
+            "401",
+        ),
+        (head("Content-Length: 2000000\r\n\r\n"), "413"),
+        (head("Transfer-Encoding: chunked\r\n\r\nzz\r\n"), "400"),
+        (
+            head("Content-Encoding: gzip\r\nContent-Length: 2\r\n\r\n{}"),
+            "415",
+        ),
+    ] {
+        let response = exchange(&cluster, &request);
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            "{request}\n{response}"
+        );
+    }
+}
+
+#[test]
+fn a_page_works_under_a_listed_name_and_is_asked_for_a_token_first() {
+    let cluster = start(1);
+    let status = |host: &str, more: &[(&str, &str)]| {
+        let origin = format!("http://{host}");
+        let headers = [&[("Host", host), ("Origin", &origin)], more].concat();
+        user(&cluster, 0)
+            .answer("PUT", "/queues/q", &headers, "{}")
+            .status
+    };
+    assert_eq!(status("queue.example", &[]), 200);
+    assert_eq!(status("other.example", &[]), 403);
+    assert_eq!(status("other.example", &[PROXIED]), 401);
+}
