@@ -28,7 +28,7 @@ use trellis_service::{
     Caller, OpenSession, Overload, PING_INTERVAL, Permit, check_consumer, check_owner,
     command_problem, pull_until, read_body, recheck_consumer,
 };
-use trellis_types::{Seconds, TubeName};
+use trellis_types::{Seconds, TubeName, limits};
 use trellis_wire::adf::{Action, Done, Encoding, Misread, Request};
 
 use super::{

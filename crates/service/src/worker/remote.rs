@@ -93,9 +93,9 @@ impl RemoteSessions {
         let sent = self
             .sessions
             .get(&to)
-            .map(|outgoing| outgoing.try_send(frame));
+            .map(|outgoing| outgoing.try_send(frame).is_ok());
         match sent {
-            Some(Ok(())) => Ok(()),
+            Some(true) => Ok(()),
             _ => {
                 let detail = format!(
                     "group {to} cannot accept more frames from this worker at the moment: send the frame again"
