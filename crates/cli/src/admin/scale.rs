@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn a_quorum_is_more_than_half_of_the_voters() {
         let missing = |present: &[bool]| {
-            let member = |(number, present)| json!({ "name": format!("q-{number}"), "voter": number < 4, "present": present });
+            let member = |(number, present): (usize, &bool)| json!({ "name": format!("q-{number}"), "voter": number < 4, "present": present });
             let members: Vec<Value> = present.iter().enumerate().map(member).collect();
             missing_for_quorum(&json!({ "members": members }))
         };

@@ -121,7 +121,7 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
     let responses: Vec<_> = thread::scope(|scope| {
         let requests: Vec<_> = clients
             .iter()
-            .map(|client| scope.spawn(|| client.get("/v1/status")))
+            .map(|client| scope.spawn(move || client.get("/v1/status")))
             .collect();
         requests.into_iter().flat_map(|it| it.join()).collect()
     });

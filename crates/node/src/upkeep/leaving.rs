@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
+use trellis_consensus::Member;
 use trellis_rpc::{Lane, pb};
 use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
 
@@ -98,11 +99,11 @@ impl Members {
     /// Asks the other voters directly, because the leader's table is stale when there is no leader. Returns the replies.
     async fn probe_voters(&self) -> Vec<pb::HelloReply> {
         let (state, membership) = (&self.0, self.0.membership());
-        let voters = membership
-            .members
-            .values()
-            .filter(|member| member.id != state.id() && membership.is_voter(member.id));
-        let probes = voters.map(async |member| {
+        let mut voters = membership.all_voters();
+        voters.remove(&state.id());
+        let members = membership.members.into_values();
+        let voters: Vec<Member> = members.filter(|it| voters.contains(&it.id)).collect();
+        let probes = voters.into_iter().map(async |member| {
             let peer = state.peers.peer(member.id, &member.address, Lane::Control);
             let reply = timeout(PROBE_TIMEOUT, peer.ok()?.hello(pb::HelloRequest::default())).await;
             // A node that has lost its data answers at the same address with a new ID.
