@@ -163,10 +163,12 @@ impl<O: Operation> Request<O> {
 
     /// Parses a request that matched this route.
     pub fn decode(raw: &RawRequest, params: &Params<'_>) -> Result<Self, Problem> {
-        let json: &[u8] = match raw.body.trim_ascii() {
-            _ if !has_body::<O>() => b"null",
-            b"" | b"null" => b"{}",
-            json => json,
+        let body = || match raw.body.trim_ascii() {
+            _ if !has_body::<O>() => {
+                serde_json::from_value(serde_json::Value::Null).map_err(|_| Problem::unexpected())
+            }
+            b"" | b"null" => parse_json(b"{}"),
+            json => parse_json(json),
         };
         Ok(Self {
             path: O::Path::decode(params)?,
@@ -175,7 +177,7 @@ impl<O: Operation> Request<O> {
                 false => Precondition::None,
             },
             query: O::Query::decode(raw.query())?,
-            body: parse_json(json)?,
+            body: body()?,
             idempotency_key: raw.headers.get(IDEMPOTENCY_KEY).cloned(),
         })
     }
@@ -296,7 +298,8 @@ impl Precondition {
 
     fn decode(headers: &HeaderMap) -> Result<Self, Problem> {
         if let Some(none) = headers.get(header::IF_NONE_MATCH) {
-            let detail = "If-None-Match is only understood as *: make it, if it does not exist";
+            let detail =
+                "If-None-Match supports only *, which creates the resource if it does not exist";
             return match none.as_bytes() {
                 b"*" => Ok(Self::Version(0)),
                 _ => Err(Problem::malformed("If-None-Match", detail)),
@@ -314,8 +317,7 @@ impl Precondition {
             .trim_start_matches("W/")
             .trim_matches('"')
             .parse();
-        let detail =
-            format!("If-Match is {text:?}; allowed is an ETag that was given for it, or *");
+        let detail = format!("invalid If-Match {text:?}; expected an ETag of this resource, or *");
         version
             .map(Self::Version)
             .map_err(|_| Problem::malformed("If-Match", detail))

@@ -148,7 +148,7 @@ fn before_there_is_a_node_no_token_is_called_unknown() {
     let port = ApiPort::bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let address = port.address().expect("bound");
     let settings = ApiSettings {
-        connections_max: 10,
+        capacity: Default::default(),
         access: AccessControl::new(AllowList::default(), TokenPolicy::All, None),
         push: Arc::default(),
         hosts: Vec::new(),
@@ -186,7 +186,7 @@ fn a_web_page_from_elsewhere_changes_nothing_on_any_route() {
         ] {
             let (status, body) = ask_as(address, method, path, headers);
             assert_eq!(status, 403, "{method} {path}: {body}");
-            assert!(body.contains("web page"), "{method} {path}: {body}");
+            assert!(body.contains("cross-origin"), "{method} {path}: {body}");
         }
     }
     let foreign = "Origin: http://evil.example\r\n";

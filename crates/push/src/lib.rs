@@ -1,8 +1,8 @@
-//! Layer 5: what the cluster sends by itself. Webhooks bring the messages of a queue to an address, schedules put messages
-//! into queues at their times.
+//! Layer 5: webhooks, which deliver a queue's messages to a URL, and schedules, which send messages to a queue at set
+//! times.
 //!
-//! Architecture invariants: it is a client of the node like any door, and nothing of it is in the log but what a client
-//! could say. It connects to no address that is not open, whatever a name server says. Nobody else sends HTTP from a node.
+//! This crate uses the node as a frontend does, and writes only client commands to the log. It is the only source of
+//! outbound HTTP in a node, and connects only to allowed addresses, whatever DNS returns.
 
 mod metrics;
 mod notes;
@@ -28,7 +28,9 @@ pub use outgoing::Outgoing;
 pub use schedule::{
     BadTiming, Last, Missed, OWN_QUEUE_PREFIX, Outcomes, Schedule, Template, Timing,
 };
-pub use webhook::{AddressRefused, Secret, Transport, UrlPolicy};
+pub use webhook::{
+    AddressRefused, Headers, Secret, Transport, UrlPolicy, url_origin, url_without_credentials,
+};
 
 /// How long a name may take that is looked up before anything is sent there.
 const LOOKUP_WITHIN: Duration = Duration::from_secs(5);
@@ -40,6 +42,8 @@ pub struct PushSettings {
     pub guard: UrlPolicy,
     /// The time zone of schedules that name none.
     pub zone: String,
+    /// The memory of the node, which limits the webhooks and scheduled messages in flight.
+    pub memory_bytes: u64,
 }
 
 /// What this node sends by itself. Clones are the same.
@@ -50,7 +54,7 @@ struct Inner {
     node: Node,
     settings: PushSettings,
     lookup: Lookup,
-    /// None if this machine trusts nobody on the internet.
+    /// `None` if the HTTP client could not be created.
     dispatcher: Option<Dispatcher>,
     stop: watch::Sender<bool>,
     tasks: TaskTracker,
@@ -83,16 +87,21 @@ impl Push {
             None => Sender::new(settings.guard.clone(), &lookup),
         };
         let dispatcher = match sender {
-            Ok(sender) => Some(Dispatcher::new(node.clone(), sender, metrics)),
+            Ok(sender) => Some(Dispatcher::new(
+                node.clone(),
+                sender,
+                metrics,
+                settings.memory_bytes,
+            )),
             Err(error) => {
-                tracing::warn!(error, "this node sends no webhooks");
+                tracing::warn!(error, "webhooks are disabled on this node");
                 None
             }
         };
         if let Some(dispatcher) = &dispatcher {
             drop(tasks.spawn(dispatcher.clone().run(stopped.clone())));
         }
-        drop(tasks.spawn(schedule::run(node.clone(), stopped)));
+        drop(tasks.spawn(schedule::run(node.clone(), settings.memory_bytes, stopped)));
         Self(Arc::new(Inner {
             node,
             settings,
@@ -111,7 +120,9 @@ impl Push {
             .await
             .is_err()
         {
-            tracing::warn!("not every receiver has answered in time; other nodes send again");
+            tracing::warn!(
+                "some webhook receivers did not respond in time; other nodes will retry"
+            );
         }
     }
 
@@ -190,6 +201,15 @@ impl Push {
         request: Option<Request>,
     ) -> Result<Option<Sent>, CommandError> {
         schedule::send_now(self.0.node.core(), name, version, schedule, request).await
+    }
+
+    /// Moves the [`Schedule::pending_url`] of a schedule, if it has one, to its queue.
+    ///
+    /// # Errors
+    ///
+    /// [`CommandError`]
+    pub async fn finish_url_change(&self, name: &str) -> Result<(), CommandError> {
+        schedule::finish_url_change(self.0.node.core(), name).await
     }
 
     /// Seconds since 1970, by the clocks of most nodes.

@@ -1,19 +1,21 @@
 //! `/queue/ACTION.json` and `/queue/ACTION.bin`
 
 use axum::{
-    body::Bytes,
+    Extension,
+    body::{Body, Bytes},
     extract::{Path, Query, State},
-    http::{Method, StatusCode, header},
+    http::{HeaderMap, Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
-use trellis_service::check_owner;
+use trellis_service::{Caller, check_owner};
 use trellis_wire::adf::{Action, Encoding};
 
 use super::{
-    actions::{Outcome, manage, push},
+    actions::{Outcome, manage, push, words},
     state::Adf,
 };
+use crate::api::admission::refuse_unread;
 
 /// What stands behind the question mark.
 #[derive(Debug, Default, Deserialize)]
@@ -28,28 +30,40 @@ pub(super) async fn ask(
     method: Method,
     Path(address): Path<String>,
     Query(asked): Query<Asked>,
-    body: Bytes,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
 ) -> Response {
-    let parts = address.split_once('.');
-    let parts = parts.and_then(|(action, encoding)| {
-        let encoding = match encoding {
-            "json" => Encoding::Json,
-            "bin" => Encoding::Binary,
-            _ => return None,
-        };
-        Some((Action::parse(action)?, encoding))
-    });
+    let body = match adf.admission.read_body(&caller, &headers, body).await {
+        Ok(body) => body,
+        Err(problem) => return refuse_unread(problem, &headers),
+    };
+    // The original server responds in JSON if there is no suffix.
+    let parts = match address.split_once('.').unwrap_or((&address, "json")) {
+        (action, "json") => Action::parse(action).zip(Some(Encoding::Json)),
+        (action, "bin") => Action::parse(action).zip(Some(Encoding::Binary)),
+        _ => None,
+    };
     let Some((action, encoding)) = parts else {
-        let why =
-            format!("there is no /queue/{address}: it ends with an action and .json or .bin\n");
+        let why = format!(
+            "/queue/{address} not found; expected /queue/ACTION.json or /queue/ACTION.bin\n"
+        );
         return (StatusCode::NOT_FOUND, why).into_response();
     };
     if action.pushes() && method != Method::POST {
-        let why = "a push is a POST with the message as its body\n";
+        let why = "a push must be a POST request with the message as its body\n";
         return (
             StatusCode::METHOD_NOT_ALLOWED,
             [(header::ALLOW, "POST")],
             why,
+        )
+            .into_response();
+    }
+    // Link checkers and proxies send HEAD, and every action but a count changes something.
+    if method == Method::HEAD && action != Action::Count {
+        return (
+            StatusCode::METHOD_NOT_ALLOWED,
+            [(header::ALLOW, "GET, POST")],
         )
             .into_response();
     }
@@ -59,7 +73,10 @@ pub(super) async fn ask(
         Ok(request) => {
             let said: Outcome = match action {
                 _ if let Err(why) = check_owner(&adf.local, &request.queue) => Err(why),
-                Action::Pull => adf.pull(&request).await,
+                Action::Pull => match adf.local.reserve_wait(&caller) {
+                    Ok(_waiting) => adf.pull(&request).await,
+                    Err(problem) => Err(words(&problem, &request.queue)),
+                },
                 Action::Delete | Action::LeftCancel | Action::RightCancel => {
                     adf.finish(&request, action).await
                 }
@@ -67,7 +84,7 @@ pub(super) async fn ask(
                     let said = push(&adf.local, &request.queue, &[&request]).await;
                     said.into_iter()
                         .next()
-                        .unwrap_or_else(|| Err("nothing came of it".to_owned()))
+                        .unwrap_or_else(|| Err("the push returned no result".to_owned()))
                 }
                 _ => manage(&adf.local, &request).await,
             };
