@@ -106,14 +106,14 @@ tell('every node shows the same queues, plain tubes too, and each of their pages
     await row.getByText('tube', { exact: true }).waitFor();
     await page.getByRole('row', { name: 'new-queue' }).getByRole('link', { name: '3', exact: true }).click();
     await page.getByRole('link', { name: /^msg_/ }).first().waitFor();
-    await link('Now').click();
+    await link('Overview').click();
     await page.locator('.uplot canvas').waitFor();
     await link('Keys').click();
     await page.getByRole('row', { name: 'ann' }).waitFor();
     await link('Settings').click();
-    await page.getByLabel('Failures forgiven').waitFor();
+    await page.getByLabel('Maximum retries').waitFor();
     await link('Cluster').click();
-    await shows('All is well if one more node goes down.');
+    await shows('Can tolerate one node failure.');
   }
   await see(`queues/${encodeURIComponent(TUBE)}/messages`);
   await page.getByRole('link', { name: /^msg_/ }).click();
@@ -177,7 +177,7 @@ tell('what a worker has for longest is on top of what is busy', async () => {
     await ask('POST', `/queues/${queue}/pull`, { timeout_s: 600 });
   }
   await see('queues', nodes[2]);
-  await link('Busy').click();
+  await link('In flight').click();
   const rows = page.locator('tbody tr');
   await rows.nth(1).waitFor();
   assert.match((await rows.allTextContents()).join(), /slow.*an HTTP worker.*quick/);
@@ -188,7 +188,7 @@ tell('what a worker has for longest is on top of what is busy', async () => {
 
 tell('a schedule is tried out before it is made, and then run, paused, changed and removed', async () => {
   await see('schedules');
-  await shows('Nothing is sent by the clock yet');
+  await shows('No schedules yet');
   await button('New schedule').click();
   await page.getByLabel('Name').fill('report');
   await page.getByLabel('When').fill('0 9 * * MO');
@@ -198,16 +198,16 @@ tell('a schedule is tried out before it is made, and then run, paused, changed a
   await page.locator('small', { hasText: /^On Monday at 09:00$/ }).waitFor();
   await page.locator('.preview', { hasText: /Next: Mon.* 09:00 .in \d/ }).waitFor();
   await page.getByLabel('Queue', { exact: true }).fill('reports');
-  await page.getByLabel('Body of each message').fill('{"kind": 12345678901234567890}');
-  await button('Make it').click();
-  await button('Make the queue reports').click();
-  await shows(/reports is there/);
-  await button('Make it').click();
+  await page.getByLabel('Message body').fill('{"kind": 12345678901234567890}');
+  await button('Create').click();
+  await button('Create queue reports').click();
+  await shows(/^Created reports/);
+  await button('Create').click();
   await shows(/^On Monday at 09:00, Asia.Tokyo/);
   await button('Run now report').click();
-  await shows(/^msg_\d+ is in reports/);
+  await shows(/^Sent msg_\d+ to reports/);
   await button('Pause report').click();
-  await shows('not while it is paused');
+  await shows('none while paused');
   await button('Edit… report').click();
   await page.getByLabel('When').fill('*/15 * * * *');
   await button('Save').click();
@@ -221,8 +221,8 @@ tell('a schedule is tried out before it is made, and then run, paused, changed a
   await shows('{"kind": 12345678901234567890}');
   await link('Schedules').click();
   await button('Remove… report').click();
-  await button('Remove it').click();
-  await shows('Nothing is sent by the clock yet');
+  await button('Remove').click();
+  await shows('No schedules yet');
 });
 
 tell('cron expressions are said in words, or not at all', async () => {
@@ -262,14 +262,14 @@ tell('messages go to an address, signed with a secret that is shown once', async
     await ask('PUT', '/queues/hooks', {});
     await send('hooks', 1, () => ({ body: { order: 17 } }));
     await see('queues/hooks/settings');
-    await button('Send them to an address…').click();
-    await page.getByRole('textbox', { name: 'Address' }).fill('http://10.1.1.1/');
-    await button('Send them there').click();
+    await button('Add webhook…').click();
+    await page.getByRole('textbox', { name: /^URL/ }).fill('http://10.1.1.1/');
+    await button('Save webhook').click();
     await shows(/push_allow opens/);
-    await page.getByRole('textbox', { name: 'Address' }).fill(`http://127.0.0.1:${port}/<b>in</b>`);
-    await button('Send them there').click();
+    await page.getByRole('textbox', { name: /^URL/ }).fill(`http://127.0.0.1:${port}/<b>in</b>`);
+    await button('Save webhook').click();
     const secret = (await page.locator('.secret').textContent()) ?? '';
-    await button('I have it').click();
+    await button('Done').click();
     await until(() => received.length === 1);
     const [{ id, at, signature, body }] = received;
     const key = Buffer.from(secret.replace('whsec_', ''), 'base64');
@@ -278,24 +278,24 @@ tell('messages go to an address, signed with a secret that is shown once', async
     status = 410;
     await send('hooks', 1, () => ({ body: 2 }));
     await shows(/the receiver answered 410 Gone/);
-    await link('Now').click();
-    await shows(/Nothing is sent there any more/);
-    await link('Change that').click();
+    await link('Overview').click();
+    await shows(/Delivery has stopped/);
+    await link('Change consumer').click();
     status = 204;
-    await button('Send again').click();
-    await button('Send again').waitFor({ state: 'detached' });
+    await button('Resume delivery').click();
+    await button('Resume delivery').waitFor({ state: 'detached' });
     await until(() => received.length === 3);
-    await button('Change the address…').click();
-    await button('Send them there').click();
-    await shows(/signed as before: “New secret…”/);
-    await button('New secret…').click();
-    await button('Make a new one').click();
+    await button('Edit webhook…').click();
+    await button('Save webhook').click();
+    await shows(/The secret is unchanged; use “Rotate secret…”/);
+    await button('Rotate secret…').click();
+    await button('Rotate secret').click();
     await page.locator('.secret', { hasText: 'whsec_' }).waitFor();
     assert.notEqual(await page.locator('.secret').textContent(), secret);
-    await button('I have it').click();
-    await button('Back to workers…').click();
-    await button('Back to workers').click();
-    await shows(/^Whoever asks for them/);
+    await button('Done').click();
+    await button('Remove consumer…').click();
+    await button('Remove consumer').click();
+    await shows(/^Workers pull messages/);
     assert.equal((await ask('GET', '/queues/hooks')).consumer, undefined);
   } finally {
     receiver.close();
@@ -305,9 +305,9 @@ tell('messages go to an address, signed with a secret that is shown once', async
 tell('every page says when webhooks and schedules stand still, and lets them go on', async () => {
   await ask('POST', '/outgoing/pause');
   await see('queues');
-  await shows('Webhooks and schedules send nothing.');
-  await button('Let them go on').click();
-  await button('Let them go on').waitFor({ state: 'detached' });
+  await shows('Webhooks and schedules are paused.');
+  await button('Resume webhooks and schedules').click();
+  await button('Resume webhooks and schedules').waitFor({ state: 'detached' });
   assert.deepEqual(await ask('GET', '/outgoing'), { state: 'on' });
 });
 
@@ -373,9 +373,9 @@ tell('a dead letter is found, read and retried with the keyboard alone', async (
   await press('Messages');
   await shows('no such order');
   await press('Retry…');
-  await page.getByRole('heading', { name: 'Retry 1 message of letters' }).waitFor();
+  await page.getByRole('heading', { name: 'Retry 1 message in letters' }).waitFor();
   await press('Retry 1 message');
-  await page.getByRole('heading', { name: '1 is ready again' }).waitFor();
+  await page.getByRole('heading', { name: 'Retried 1 message' }).waitFor();
   await page.keyboard.press('Enter');
   await shows('No dead letters');
   assert.equal((await ask('GET', '/queues/letters')).ready, 1);
@@ -387,15 +387,15 @@ tell('whoever looks for what fails finds the queue, the error, and whether a ret
   await send('patients', 80, (i) => ({ body: i }));
   await fail('patients', 'no such doctor');
   await see('queues');
-  await page.getByLabel('Order').selectOption('most failures first');
+  await page.getByLabel('Sort').selectOption('most failures first');
   await page.getByRole('row').nth(1).getByRole('link', { name: '80' }).click();
   await shows('no such doctor');
   await button('Retry…').click();
   await button('Retry 80 messages').click();
-  await shows('80 are not done yet.');
+  await shows('Remaining: 80.');
   const { messages } = await ask('POST', '/queues/patients/pull', { max: 80 });
   await ask('POST', '/queues/patients/settle', { ack: messages.map((/** @type {any} */ message) => message.lease_id) });
-  await shows(/workers of patients have done 80 messages, and there were 0 failures. 0 are not done yet/);
+  await shows(/patients has completed 80 messages with 0 failures. Remaining: 0/);
 });
 
 tell('dead letters return from their own queue to where they died', async () => {
@@ -405,10 +405,10 @@ tell('dead letters return from their own queue to where they died', async () => 
   await fail('ward', 'too late');
   await send('morgue', 1, () => ({ body: 'born here' }));
   await see('queues/morgue/messages?state=ready');
-  await button('Return…').click();
-  await button('Return 31 messages').click();
-  await page.getByRole('heading', { name: '30 are back in their queues' }).waitFor();
-  await shows('The other 1 message');
+  await button('Redrive…').click();
+  await button('Redrive 31 messages').click();
+  await page.getByRole('heading', { name: 'Redrove 30 messages' }).waitFor();
+  await shows('Skipped 1 message');
   await button('Close').click();
   assert.deepEqual([(await ask('GET', '/queues/ward')).ready, (await ask('GET', '/queues/morgue')).ready], [30, 1]);
 });
@@ -425,12 +425,12 @@ tell('only what was counted is deleted, and only what the filter fits', async ()
   await page.goBack();
   await link('kind=odd ✕').waitFor();
   await button('Delete…').click();
-  await page.getByRole('heading', { name: 'Delete 350 messages of bulk' }).waitFor();
+  await page.getByRole('heading', { name: 'Delete 350 messages in bulk' }).waitFor();
   await send('bulk', 1, () => ({ body: 'late', labels: { kind: 'odd' } }));
   assert.equal(await button('Delete 350 messages').isDisabled(), true, 'the name is not typed yet');
-  await page.getByLabel('Type bulk to go on').fill('bulk');
+  await page.getByLabel('Type bulk to confirm').fill('bulk');
   await button('Delete 350 messages').click();
-  await page.getByRole('heading', { name: '350 are deleted' }).waitFor();
+  await page.getByRole('heading', { name: 'Deleted 350 messages' }).waitFor();
   await button('Close').click();
   await shows('"late"');
   assert.equal((await ask('GET', '/queues/bulk')).ready, 351);
@@ -444,7 +444,7 @@ tell('long numbers and long bodies stay exact, also in an edited copy', async ()
   await page.getByLabel('Body').fill('{"id": 12345678901234567890123, "price": 1.10}');
   await button('Send').click();
   await link('Messages').click();
-  await shows('131 KB, open it to see them');
+  await shows('131 KB; open the message to view it');
   await page.getByRole('link', { name: /^msg_/ }).nth(1).click();
   await shows('12345678901234567890123');
   await button('Edit and send…').click();
@@ -462,22 +462,22 @@ tell('long numbers and long bodies stay exact, also in an edited copy', async ()
 tell('a tube becomes a queue, and its settings are not overwritten by who looked earlier', async () => {
   await talk(beanstalkd, `use tube\r\n${put('one')}${put('two')}`, 3);
   await see('queues/tube');
-  await link('Make it a queue').click();
-  await button('Give it retries').click();
-  await page.getByLabel('Failures forgiven').fill('7');
-  await page.getByLabel('Then it goes to the queue').fill('tube-dead');
+  await link('Convert to a queue').click();
+  await button('Convert with retries').click();
+  await page.getByLabel('Maximum retries').fill('7');
+  await page.getByLabel('Dead-letter queue').fill('tube-dead');
   await button('Save 2 changes').click();
-  await button('Make the queue tube-dead').click();
+  await button('Create queue tube-dead').click();
   await button('Save 2 changes').click();
-  await button('Nothing changed').waitFor();
+  await button('No changes').waitFor();
   const { settings, ready } = await ask('GET', '/queues/tube');
   assert.deepEqual([settings.max_retries, settings.dead_letter_queue, ready], [7, 'tube-dead', 2]);
-  await page.getByLabel('First wait, in seconds').fill('60');
+  await page.getByLabel('Initial backoff, in seconds').fill('60');
   await ask('PATCH', '/queues/tube', { retry_delay_s: 9 });
   await button('Save 1 change').click();
-  await shows(/Somebody else has changed/);
+  await shows(/The settings have changed since/);
   assert.equal((await ask('GET', '/queues/tube')).settings.retry_delay_s, 9);
-  await button('Show them, and drop mine').click();
+  await button('Reload and discard my changes').click();
   await page.waitForFunction(() => /** @type {HTMLInputElement} */ (document.querySelector('[name=retry_delay_s]')).value === '9');
 });
 
@@ -485,14 +485,14 @@ tell('a retention that discards messages is saved only after a confirmation', as
   await ask('PUT', '/queues/backlog', {});
   await send('backlog', 5, (i) => ({ body: i }));
   await see('queues/backlog/settings');
-  await page.getByLabel('Dropped after so many seconds').fill('50');
+  await page.getByLabel('Retention, in seconds').fill('50');
   await button('Save 1 change').click();
   await shows(/discards 5 messages/);
   await button('Cancel').click();
   assert.equal((await ask('GET', '/queues/backlog')).settings.retention_s, null);
   await button('Save 1 change').click();
   await button('Save and discard').click();
-  await button('Nothing changed').waitFor();
+  await button('No changes').waitFor();
   assert.equal((await ask('GET', '/queues/backlog')).settings.retention_s, 50);
 });
 
@@ -500,9 +500,9 @@ tell('the outage grace period is editable, and a schedule without its queue show
   await ask('PUT', '/queues/graceful', {});
   await ask('PUT', '/queues/graceful/consumer', { kind: 'url', url: 'http://127.0.0.1:1/unused' });
   await see('queues/graceful/settings');
-  await button('Change the address…').click();
+  await button('Edit webhook…').click();
   await page.getByLabel('Outage grace period').fill('600');
-  await button('Send them there').click();
+  await button('Save webhook').click();
   await page.getByRole('dialog').waitFor({ state: 'detached' });
   assert.equal((await ask('GET', '/queues/graceful')).consumer.outage_grace_s, 600);
   await ask('PUT', '/schedules/orphan', { cron: '0 0 29 2 *', queue: 'graceful' });
@@ -524,10 +524,10 @@ tell('a queue is paused, resumed, and deleted with its messages only under its n
   await button('Pause').waitFor();
   await button('Delete queue').click();
   await shows('20 messages');
-  await page.getByLabel('Type short to go on').fill('shor');
-  assert.equal(await button('Delete it').isDisabled(), true);
-  await page.getByLabel('Type short to go on').fill('short');
-  await button('Delete it').click();
+  await page.getByLabel('Type short to confirm').fill('shor');
+  assert.equal(await button('Delete').isDisabled(), true);
+  await page.getByLabel('Type short to confirm').fill('short');
+  await button('Delete').click();
   await page.getByRole('heading', { name: 'Queues' }).waitFor();
   await assert.rejects(ask('GET', '/queues/short'), /queue_not_found/);
 });
@@ -553,8 +553,8 @@ tell('a long queue is deleted in as many requests as it takes', async () => {
   });
   await see('queues/long');
   await button('Delete queue').click();
-  await page.getByLabel('Type long to go on').fill('long');
-  await button('Delete it').click();
+  await page.getByLabel('Type long to confirm').fill('long');
+  await button('Delete').click();
   await page.getByRole('heading', { name: 'Queues' }).waitFor();
   const rests = Array.from({ length: 11 }, (_, i) => `rest-${i + 1}`);
   assert.deepEqual(asked, [first, ...rests, first]);
@@ -574,12 +574,12 @@ tell('a token is asked for, kept in its tab, and decides which buttons there are
   });
   await see('queues/guarded');
   await page.getByLabel('API token').fill('trl_1_viewer');
-  await button('Go on').click();
+  await button('Sign in').click();
   // To which queue messages may not go says nothing about this one.
   await link('Messages').click();
-  await page.getByLabel(/^Choose msg_/).check();
+  await page.getByLabel(/^Select msg_/).check();
   await button('Move…').click();
-  await page.getByLabel('To the queue').fill('elsewhere');
+  await page.getByLabel('Destination queue').fill('elsewhere');
   await button('Move 1 message').click();
   await shows('says the test');
   await button('Cancel').click();
@@ -606,7 +606,7 @@ tell('ten thousand tubes are no more work than fifty', async () => {
   console.log(`the list of 10,000 tubes is there after ${Date.now() - begin} ms`);
   await link('Next page').click();
   await link('First page').waitFor();
-  await page.getByLabel('Name begins with').fill('many-9999');
+  await page.getByLabel('Name prefix').fill('many-9999');
   await page.keyboard.press('Enter');
   await page.waitForFunction(() => document.querySelectorAll('tbody tr').length === 1);
 });
@@ -617,7 +617,7 @@ tell('when the node that one looks at dies, the page says so and leads to the ot
   await page.getByRole('heading', { name: 'steady' }).waitFor();
   await shows('trellis-2');
   process.kill(pids[2], 'SIGKILL');
-  await shows('trellis-2 does not answer.');
+  await shows('trellis-2 is not responding.');
   await page.getByRole('alert').getByRole('link', { name: 'trellis-0' }).click();
   await page.waitForURL(`${nodes[0]}/#/queues/steady`);
   await page.getByRole('heading', { name: 'steady' }).waitFor();

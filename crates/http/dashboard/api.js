@@ -68,7 +68,7 @@ export class Problem extends Error {
 /** @param {unknown} error */
 export function problemOf(error) {
   if (error instanceof Problem) return error;
-  const title = 'This page has a defect';
+  const title = 'Internal dashboard error';
   return new Problem({ code: 'page', title, detail: error instanceof Error ? `${error.name}: ${error.message}` : '' });
 }
 
@@ -81,8 +81,8 @@ export function at(texts, ...parts) {
   return texts.reduce((path, text, i) => {
     const part = parts[i - 1] ?? '';
     if (part === '.' || part === '..') {
-      const title = `A browser can’t ask for something called “${part}”`;
-      throw new Problem({ code: 'name', title, detail: 'Use the trellis command, or any beanstalkd client.' });
+      const title = `Browsers cannot request the name “${part}”`;
+      throw new Problem({ code: 'name', title, detail: 'Use the trellis command or a beanstalkd client.' });
     }
     return path + encodeURIComponent(part) + text;
   });
@@ -160,8 +160,8 @@ export const askOfAll = async (path, asked) => (may('read', '*') ? ask('GET', pa
 /** @param {string} method */
 function unanswered(method) {
   const detail =
-    method === 'GET' ? '' : 'It may or may not have been done: look before you try again.';
-  return new Problem({ code: 'unanswered', title: 'This node does not answer', detail });
+    method === 'GET' ? '' : 'The request may have taken effect. Check before you retry.';
+  return new Problem({ code: 'unanswered', title: 'This node is not responding', detail });
 }
 
 /** Names a request, so that it takes effect once however often it is repeated. */

@@ -12,7 +12,7 @@ import { html, render, signal, useEffect, useState } from './ui.js';
 /** @typedef {import('./types.js').Cluster} Cluster */
 
 /** What the navigation calls each page. @type {Record<string, string>} */
-const NAMES = { queues: 'Queues', busy: 'Busy', schedules: 'Schedules', cluster: 'Cluster' };
+const NAMES = { queues: 'Queues', busy: 'In flight', schedules: 'Schedules', cluster: 'Cluster' };
 
 /** Pages that come after the first look, also unasked: a node that goes down later takes none of them along. */
 const later = signal(/** @type {Record<string, any>} */ ({}));
@@ -45,10 +45,10 @@ function Page({ cluster }) {
   const [name] = rest;
   if (page === undefined || (page === 'queues' && name === undefined)) return html`<${QueuesPage} />`;
   if (page === 'queues') return html`<${Later} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
-  if (page === 'busy') return html`<${Later} its="BusyPage" title="Busy" cluster=${cluster} />`;
+  if (page === 'busy') return html`<${Later} its="BusyPage" title="In flight" cluster=${cluster} />`;
   if (page === 'schedules') return html`<${Later} its="SchedulesPage" title="Schedules" />`;
   if (page === 'cluster') return html`<${ClusterPage} cluster=${cluster} />`;
-  return html`<h1>There is no such page</h1><p><a href=${to(['queues'])}>All queues</a></p>`;
+  return html`<h1>Page not found</h1><p><a href=${to(['queues'])}>All queues</a></p>`;
 }
 
 function TokenPage() {
@@ -57,16 +57,16 @@ function TokenPage() {
     event.preventDefault();
     setToken(text.trim());
   };
-  return html`<h1>Who are you?</h1>
-    <p>This cluster asks for an API token${token.value && ', and the one you gave does not count (any more)'}.</p>
+  return html`<h1>Sign in</h1>
+    <p>This cluster requires an API token${token.value && '. The token you entered is invalid or has expired'}.</p>
     <form class="narrow" onSubmit=${enter}>
-      <${Field} label="API token" hint="Only this tab keeps it, until you close it.">
+      <${Field} label="API token" hint="The token is stored only in this tab, until you close it.">
         <input type="password" required autocomplete="off" autofocus value=${text}
           onInput=${(/** @type {any} */ event) => setText(event.target.value)} />
       <//>
-      <button class="first">Go on</button>
+      <button class="first">Sign in</button>
     </form>
-    <p>Whoever runs this cluster makes them: <code>POST /v1/tokens</code>, or <code>trellis token create</code>.</p>`;
+    <p>An administrator can create a token with <code>POST /v1/tokens</code> or <code>trellis token create</code>.</p>`;
 }
 
 /** @param {{cluster?: Cluster}} props */
@@ -74,7 +74,7 @@ function Others({ cluster }) {
   const others = cluster ? elsewhere(cluster) : [];
   if (others.length === 0) return null;
   const links = others.map(({ name, href }) => html` <a href=${href}>${name}</a>`);
-  return html`<span class="others">Go on with another node:${links}</span>`;
+  return html`<span class="others">Switch to another node:${links}</span>`;
 }
 
 /** @param {{cluster?: Cluster, problem?: import('./api.js').Problem}} props */
@@ -91,18 +91,18 @@ function Trouble({ cluster, problem }) {
     const name = cluster?.node ?? 'This node';
     const long = span((Date.now() - since) / 1_000);
     return html`<div class="trouble bad" role="alert">
-      <strong>${name} does not answer.</strong> You see what it said ${long} ago. <${Others} cluster=${cluster} />
+      <strong>${name} is not responding.</strong> Showing data from ${long} ago. <${Others} cluster=${cluster} />
     </div>`;
   }
   if (!cluster) return null;
   if (!cluster.ready) {
     return html`<div class="trouble" role="alert">
-      <strong>${cluster.node} should get no clients now.</strong> ${cluster.not_ready.join('; ')}. <${Others} cluster=${cluster} />
+      <strong>${cluster.node} is not ready.</strong> ${cluster.not_ready.join('; ')}. <${Others} cluster=${cluster} />
     </div>`;
   }
   if (!cluster.leader || problem) {
     return html`<div class="trouble" role="alert">
-      <strong>${cluster.leader ? problem?.title : 'The nodes are choosing a leader'}.</strong> Nothing is lost meanwhile.
+      <strong>${cluster.leader ? problem?.title : 'A leader election is in progress'}.</strong> No data is lost.
     </div>`;
   }
   return null;
@@ -119,16 +119,16 @@ function Outgoing() {
   const resume = async () => {
     try {
       await ask('POST', '/outgoing/resume');
-      say('Webhooks and schedules go on');
+      say('Resumed webhooks and schedules');
     } catch (error) {
       say(`${problemOf(error).title}. ${problemOf(error).detail}`);
     }
     again();
   };
   return html`<div class="trouble" role="alert">
-    <strong>Webhooks and schedules send nothing.</strong> ${data.state === 'restored'
-      ? 'This cluster was restored from a backup, or recovered. If it is only a drill leave it so: the receivers are real.'
-      : 'Somebody has paused them.'} <${Act} kind="small" queue="*" does=${resume}>Let them go on<//>
+    <strong>Webhooks and schedules are paused.</strong> ${data.state === 'restored'
+      ? 'This cluster was restored or recovered. If this is a drill, keep them paused: they would reach the real receivers.'
+      : 'They were paused manually.'} <${Act} kind="small" queue="*" does=${resume}>Resume webhooks and schedules<//>
   </div>`;
 }
 
@@ -147,14 +147,14 @@ function App() {
   }, [path.join('/')]);
   const link = (/** @type {string} */ page, /** @type {string} */ text) =>
     html`<a href=${to([page])} aria-current=${at === page ? 'page' : undefined}>${text}</a>`;
-  return html`<a class="skip" href="#main" onClick=${skip}>To the page</a>
+  return html`<a class="skip" href="#main" onClick=${skip}>Skip to content</a>
     <header>
       <a class="brand" href=${to(['queues'])}><img src="dashboard/icon.svg" alt="" width="20" height="20" />Trellis</a>
       <nav>${Object.entries(NAMES).map(([page, name]) => link(page, name))}</nav>
-      <span class="node" title="The node that answers this page">${data?.node}</span>
+      <span class="node" title="The node serving this page">${data?.node}</span>
       ${token.value && html`<button type="button" class="small" onClick=${() => setToken('')}>Forget token</button>`}
       <button type="button" class="small live" aria-pressed=${live.value}
-        title=${live.value ? 'Numbers are asked for every 2 s' : 'Numbers stand still'}
+        title=${live.value ? 'Refreshing every 2 s' : 'Automatic refresh is off'}
         onClick=${() => (live.value = !live.value)}>${live.value ? 'Live' : 'Paused'}</button>
     </header>
     <${Trouble} cluster=${data} problem=${problem} />

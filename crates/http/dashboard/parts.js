@@ -52,15 +52,15 @@ export function Fault({ problem, again }) {
   if (!problem) return null;
   return html`<div class="fault" role="alert">
     <strong>${problem.title}.</strong> ${problem.detail}
-    ${again && html` <button type="button" onClick=${again}>Try again</button>`}
+    ${again && html` <button type="button" onClick=${again}>Retry</button>`}
   </div>`;
 }
 
 /** That some of what there is can't be shown. @param {{groups?: number[]}} props */
 export function Missing({ groups = [] }) {
   if (groups.length === 0) return null;
-  const who = groups.length === 1 ? `Group ${groups[0]} of the nodes does` : `Groups ${groups.join(', ')} of the nodes do`;
-  return html`<p class="health warn" role="status">${who} not answer: what is there is missing here.</p>`;
+  const who = groups.length === 1 ? `Group ${groups[0]} is` : `Groups ${groups.join(', ')} are`;
+  return html`<p class="health warn" role="status">${who} unreachable, so this page is incomplete.</p>`;
 }
 
 /**
@@ -158,7 +158,7 @@ export function useSome(all, step) {
   const left = all.length - most;
   const more =
     left > 0 &&
-    html`<button type="button" class="small" onClick=${() => setMost(most + step)}>${Math.min(left, step)} more of ${left}</button>`;
+    html`<button type="button" class="small" onClick=${() => setMost(most + step)}>Show ${Math.min(left, step)} more of ${left}</button>`;
   return [all.slice(0, most), more];
 }
 

@@ -17,17 +17,17 @@ export function BusyPage({ cluster }) {
     'in-flight',
   );
   const messages = data?.messages ?? [];
-  return html`<h1>Busy</h1>
-    <p>What workers have now, the longest first. What is not done when its time is over goes back to its queue.</p>
+  return html`<h1>In flight</h1>
+    <p>Messages that workers are processing, longest-running first. A message that times out returns to its queue.</p>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} groups=${data?.silent_groups} />
-    ${data && messages.length === 0 && html`<${Empty}>No worker has anything. <a href=${to(['queues'], { sort: 'oldest' })}>What waits longest</a><//>`}
+    ${data && messages.length === 0 && html`<${Empty}>No messages are in flight. <a href=${to(['queues'], { sort: 'oldest' })}>Show the oldest backlogs</a><//>`}
     ${messages.length > 0 &&
     html`<table class="list busy">
       <thead>
         <tr>
-          <th scope="col">Message</th><th scope="col">Queue</th><th scope="col">Who has it</th>
-          <th scope="col" class="number">For</th><th scope="col" class="number">Time left</th><th scope="col">Failures before</th>
+          <th scope="col">Message</th><th scope="col">Queue</th><th scope="col">Worker</th>
+          <th scope="col" class="number">Duration</th><th scope="col" class="number">Time left</th><th scope="col">Previous failures</th>
         </tr>
       </thead>
       <tbody>
@@ -35,8 +35,8 @@ export function BusyPage({ cluster }) {
           const { id, queue = '', failures, error } = message;
           return html`<tr key=${id}>
             <th scope="row"><a href=${to(['queues', queue, 'messages', id])}>${id}</a> <${Tags} name=${queue} state="in_flight" message=${message} /></th>
-            <td><span class="before">of </span><a href=${to(['queues', queue])}>${queue}</a></td>
-            <td><span class="before">with </span>${holder(message, cluster)}</td>
+            <td><span class="before">in </span><a href=${to(['queues', queue])}>${queue}</a></td>
+            <td><span class="before">held by </span>${holder(message, cluster)}</td>
             <td class="number"><span class="before">for </span><${Since} message=${message} /></td>
             <td class="number" data-label="left">${span((message.lease_ends_in_ms ?? 0) / 1_000)}</td>
             <td class=${failures ? '' : 'nothing'}>${failures ? several(failures, 'failure') : 'none'} ${error && html`<span class="error">${error}</span>`}</td>
@@ -44,5 +44,5 @@ export function BusyPage({ cluster }) {
         })}
       </tbody>
     </table>`}
-    ${messages.length === SHOWN && html`<p class="pages">These are the first ${count(SHOWN)}${data?.more && ' among the oldest 100,000'}.</p>`}`;
+    ${messages.length === SHOWN && html`<p class="pages">Showing the first ${count(SHOWN)}${data?.more && ' among the oldest 100,000'}.</p>`}`;
 }

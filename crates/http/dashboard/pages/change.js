@@ -21,23 +21,23 @@ import { html, useEffect, useRef, useState } from '../ui.js';
 
 /** @type {Record<Verb, {title: string, past: string}>} */
 const WORDS = {
-  retry: { title: 'Retry', past: 'ready again' },
-  redrive: { title: 'Return', past: 'back in their queues' },
-  move: { title: 'Move', past: 'moved' },
-  delete: { title: 'Delete', past: 'deleted' },
+  retry: { title: 'Retry', past: 'Retried' },
+  redrive: { title: 'Redrive', past: 'Redrove' },
+  move: { title: 'Move', past: 'Moved' },
+  delete: { title: 'Delete', past: 'Deleted' },
 };
 
 /** @param {Plan} plan */
 function consequence({ verb, state }) {
-  if (verb === 'move') return 'They go to the end of another queue or tube. Nothing brings them back all at once.';
-  if (verb === 'redrive') return 'They go back to the queues in which they died, as if they had never failed. Those that died nowhere stay.';
+  if (verb === 'move') return 'The messages are appended to another queue or tube. There is no automatic undo.';
+  if (verb === 'redrive') return 'Dead letters return to their source queues with their failure counts reset. Other messages stay here.';
   if (verb === 'retry') {
     return state === 'dead'
-      ? 'Workers get them again, as if they had never failed. Those in the dead-letter queue return.'
-      : 'Workers get them at once, as if they had never failed.';
+      ? 'The messages become ready with their failure counts reset, including those in the dead-letter queue.'
+      : 'The messages become ready immediately, with their failure counts reset.';
   }
-  if (state === 'in_flight') return 'Workers have them now and are not stopped; if one fails, its message does not come back. This can’t be undone.';
-  return 'No worker will get them. This can’t be undone.';
+  if (state === 'in_flight') return 'Workers are not interrupted, but messages that fail will not be retried. This cannot be undone.';
+  return 'The messages will not be delivered. This cannot be undone.';
 }
 
 /** @param {Plan} plan */
@@ -62,8 +62,8 @@ function Outcome({ queue, before }) {
   if (!data?.totals || !before.totals) return null;
   const [done, failed] = [data.totals.done - before.totals.done, data.totals.failed - before.totals.failed];
   const { ready, delayed, in_flight: held } = data.queue;
-  return html`<p>Since then workers of ${queue} have done ${several(done, 'message')}, and there
-    ${failed === 1 ? ' was' : ' were'} <strong>${several(failed, 'failure')}</strong>. ${count(ready + delayed + held)} are not done yet.</p>`;
+  return html`<p>Since the retry, ${queue} has completed ${several(done, 'message')} with${' '}
+    <strong>${several(failed, 'failure')}</strong>. Remaining: ${count(ready + delayed + held)}.</p>`;
 }
 
 /** @param {{plan: Plan, close: () => void}} props */
@@ -112,17 +112,17 @@ export function Change({ plan, close }) {
   if (step === 'over') {
     const left = selection && !isStopped.current ? selection.count - done : 0;
     // Another dialog, so that its button gets the focus.
-    return html`<${Dialog} key="over" title=${`${count(done)} ${done === 1 ? 'is' : 'are'} ${words.past}`} close=${close}>
-      ${left > 0 && html`<p>The other ${several(left, 'message')} had changed meanwhile and were left alone.</p>`}
-      ${isStopped.current && html`<p>You stopped it; the others are as they were.</p>`}
+    return html`<${Dialog} key="over" title=${`${words.past} ${several(done, 'message')}`} close=${close}>
+      ${left > 0 && html`<p>Skipped ${several(left, 'message')} that had changed or did not qualify.</p>`}
+      ${isStopped.current && html`<p>Stopped. The remaining messages are unchanged.</p>`}
       ${before && html`<${Outcome} queue=${queue} before=${before} />`}
       <div class="buttons"><button type="button" class="first" autofocus onClick=${close}>Close</button></div>
     <//>`;
   }
   const isSure = verb !== 'delete' || chosen || typed === queue;
-  return html`<${Dialog} title=${all ? `${words.title} ${all} of ${queue}` : 'Counting…'} close=${close} busy=${step === 'works'}>
+  return html`<${Dialog} title=${all ? `${words.title} ${all} in ${queue}` : 'Counting…'} close=${close} busy=${step === 'works'}>
     ${selection?.count === 0
-      ? html`<p>There is nothing like that any more.</p>
+      ? html`<p>No matching messages remain.</p>
           <div class="buttons"><button type="button" class="first" onClick=${close}>Close</button></div>`
       : html`<form onSubmit=${carryOut}>
           <p>${consequence(plan)}</p>
@@ -131,12 +131,12 @@ export function Change({ plan, close }) {
             ${selection && selection.count > selection.sample.length && html`<li>and ${count(selection.count - selection.sample.length)} more</li>`}
           </ul>
           ${verb === 'move' &&
-          html`<${Field} label="To the queue">
+          html`<${Field} label="Destination queue">
             <input required autofocus value=${to} onInput=${(/** @type {any} */ event) => setTo(event.target.value)} />
           <//>`}
           ${verb === 'delete' &&
           !chosen &&
-          html`<${Field} label=${`Type ${queue} to go on`}>
+          html`<${Field} label=${`Type ${queue} to confirm`}>
             <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />
           <//>`}
           ${(step === 'works' || done > 0) &&
@@ -147,7 +147,7 @@ export function Change({ plan, close }) {
               ? html`<button type="button" onClick=${() => (isStopped.current = true)}>Stop</button>`
               : html`<button type="button" onClick=${close}>Cancel</button>
                   <button class=${verb === 'delete' ? 'danger' : 'first'} disabled=${!selection || !isSure}>
-                    ${done > 0 ? 'Go on' : `${words.title} ${all ?? ''}`}
+                    ${done > 0 ? 'Continue' : `${words.title} ${all ?? ''}`}
                   </button>`}
           </div>
         </form>`}

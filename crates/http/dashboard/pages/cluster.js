@@ -40,13 +40,13 @@ export function ClusterPage({ cluster }) {
   const { groups, members } = cluster;
   if (!groups) return html`<h1>Cluster</h1><${Nodes} members=${members} cluster=${cluster} />`;
   return html`<h1>Cluster</h1>
-    <p>Several groups of nodes share the queues. Each node shows those of all.</p>
+    <p>Queues are sharded across groups of nodes. Every node shows all queues.</p>
     ${groups.map(
       (group) => html`<section key=${group.group}>
         <h2>Group ${group.group}</h2>
         <p>${had(group)}</p>
         ${group.silent
-          ? html`<p class="health warn">It does not answer. What it has stands still until more of its nodes are back.</p>`
+          ? html`<p class="health warn">This group is unreachable. Its queues are unavailable until a majority of its nodes returns.</p>`
           : html`<${Nodes} members=${group.members} cluster=${cluster} />`}
       </section>`,
     )}`;
@@ -55,8 +55,8 @@ export function ClusterPage({ cluster }) {
 /** @param {import('../types.js').Group} group */
 function had({ group, queues }) {
   const names = queues.map((name, i) => html`${i > 0 && ', '}<code>${name}</code>`);
-  if (group > 0) return queues.length > 0 ? html`Has the queues ${names}.` : 'Has no queues yet.';
-  return html`Has the queues that no other group was given${queues.length > 0 && html`, and ${names}`}.`;
+  if (group > 0) return queues.length > 0 ? html`Owns the queues ${names}.` : 'Owns no queues.';
+  return html`Owns all queues not assigned to another group${queues.length > 0 && html`, and ${names}`}.`;
 }
 
 /** The nodes of one group. @param {{members: Member[], cluster: Cluster}} props */
@@ -68,17 +68,17 @@ function Nodes({ members, cluster }) {
   const spare = present - needed;
   return html`<p class=${spare > 0 ? 'health good' : 'health warn'}>
       ${spare > 0
-        ? `All is well if ${spare === 1 ? 'one more node goes' : `${spare} more nodes go`} down.`
+        ? `Can tolerate ${spare === 1 ? 'one node failure' : `${spare} node failures`}.`
         : spare === 0
           ? voters.length === 1
-            ? 'This node is alone: if it goes down, so does the queue. Add two others.'
-            : 'No other node may go down now: the queue would stand still until it is back.'
-          : 'There is no majority: nothing can be changed until more nodes are back.'}
+            ? 'A single node tolerates no failures. Add two more nodes.'
+            : 'No fault tolerance: if another node fails, the queues become unavailable.'
+          : 'No majority: the queues are unavailable until more nodes return.'}
     </p>
     <table class="list">
       <thead>
         <tr>
-          <th scope="col">Node</th><th scope="col">Is</th><th scope="col" class="number">Entries behind</th>
+          <th scope="col">Node</th><th scope="col">Status</th><th scope="col" class="number">Entries behind</th>
           <th scope="col" class="number">Free disk</th><th scope="col">Version</th>
         </tr>
       </thead>
@@ -90,15 +90,15 @@ function Nodes({ members, cluster }) {
 /** @param {{member: Member, cluster: Cluster, href?: string}} props */
 function Row({ member, cluster, href }) {
   const { name, disk } = member;
-  const role = member.leader ? 'leader' : member.voter ? 'follower' : 'learner, has no vote yet';
+  const role = member.leader ? 'leader' : member.voter ? 'follower' : 'learner (non-voting)';
   const free = disk && disk.total > 0 ? `${bytes(disk.free)} of ${bytes(disk.total)}` : DASH;
   return html`<tr>
     <th scope="row">
-      ${href ? html`<a href=${href} title="The same page on that node">${name}</a>` : name}
-      ${name === cluster.node && html` <span class="tag">answers you</span>`}
+      ${href ? html`<a href=${href} title="Open this page on that node">${name}</a>` : name}
+      ${name === cluster.node && html` <span class="tag">this node</span>`}
     </th>
-    <td>${member.present ? role : html`<span class="tag warn">absent</span> ${member.why_absent}`}</td>
-    <td class="number" data-label="entries behind" title=${member.lag === null ? 'Only the leader knows' : undefined}>${count(member.lag)}</td>
+    <td>${member.present ? role : html`<span class="tag warn">unreachable</span> ${member.why_absent}`}</td>
+    <td class="number" data-label="entries behind" title=${member.lag === null ? 'Available only on the leader' : undefined}>${count(member.lag)}</td>
     <td class="number" data-label="free disk">${free}</td>
     <td data-label="version">${member.version ?? DASH}</td>
   </tr>`;
@@ -108,7 +108,7 @@ function Row({ member, cluster, href }) {
 function Advice({ members }) {
   const absent = members.filter((member) => !member.present);
   return html`<h2>What to do</h2>
-    <p>Start the node again: it comes back by itself, also with an empty disk. Only if it never will, take it out at another node
-      of its group, and add another one:</p>
+    <p>Restart the node. It rejoins automatically, even with an empty disk. If it is permanently lost, remove it through another
+      node of its group and add a new one:</p>
     <${Command} text=${absent.map(({ name }) => `trellis member remove ${name}`).join('\n')} />`;
 }

@@ -21,18 +21,18 @@ function graceText({ outage_grace_s: grace }) {
 /** Why messages wait though there is an address. @param {{consumer: Consumer}} props */
 function Trouble({ consumer: { stopped, rests_s: rests } }) {
   if (stopped) {
-    return html`<p class="health warn"><strong>Nothing is sent there any more:</strong> ${stopped}. Messages wait until you send again.</p>`;
+    return html`<p class="health warn"><strong>Delivery has stopped:</strong> ${stopped}. Messages wait until you resume delivery.</p>`;
   }
   if (!rests) return null;
-  return html`<p class="health warn"><strong>The receiver is not well</strong>: it does not answer, or says that it can’t. This node tries one
-    message in ${span(rests)}. The others wait, and lose no retries during the outage grace period.</p>`;
+  return html`<p class="health warn"><strong>The receiver is unavailable.</strong> This node will send a trial
+    message in ${span(rests)}. Other messages wait, and lose no retries during the outage grace period.</p>`;
 }
 
 /** On the page of a queue whose messages are not for everybody. @param {{queue: Queue}} props */
 export function ConsumerLine({ queue: { name, consumer } }) {
   if (!consumer || consumer.kind === 'pull') return null;
-  const who = consumer.kind === 'url' ? html`Each message is sent to <code>${consumer.url}</code>.` : 'Workers that keep a connection to /v1/work get the messages.';
-  return html`<p>${who} <a href=${to(['queues', name, 'settings'])}>Change that</a></p><${Trouble} consumer=${consumer} />`;
+  const who = consumer.kind === 'url' ? html`Each message is sent to <code>${consumer.url}</code>.` : 'Messages are delivered to WebSocket workers on /v1/work.';
+  return html`<p>${who} <a href=${to(['queues', name, 'settings'])}>Change consumer</a></p><${Trouble} consumer=${consumer} />`;
 }
 
 /** @param {{queue: Queue, again: () => void}} props */
@@ -48,26 +48,26 @@ export function ConsumerSettings({ queue: { name, consumer }, again }) {
     try {
       await ask('PUT', at`/queues/${name}/consumer`, { json: { kind: 'url', url: consumer?.url } });
       setProblem(undefined);
-      say(`Messages are sent to ${consumer?.url} again`);
+      say(`Resumed delivery to ${consumer?.url}`);
     } catch (error) {
       setProblem(problemOf(error));
     }
     again();
   };
   return html`<section class="consumer" aria-labelledby="consumer">
-    <h2 id="consumer">Who gets the messages</h2>
+    <h2 id="consumer">Consumer</h2>
     ${isUrl
-      ? html`<p>Each message is sent to <code>${consumer.url}</code> as a signed <code>POST</code>, a webhook. A 2xx answer means that it is done. ${graceText(consumer)}</p>`
+      ? html`<p>Each message is sent to <code>${consumer.url}</code> as a signed <code>POST</code> (a webhook). A 2xx response acknowledges it. ${graceText(consumer)}</p>`
       : consumer?.kind === 'function'
-        ? html`<p>Workers that keep a connection to <code>/v1/work</code> get them in batches. beanstalkd clients may reserve them, too.</p>`
-        : html`<p>Whoever asks for them: beanstalkd clients, and workers over HTTP. Or have each message sent to a web address; then no worker is needed.</p>`}
+        ? html`<p>WebSocket workers on <code>/v1/work</code> receive messages in batches. beanstalkd clients can also reserve them.</p>`
+        : html`<p>Workers pull messages over HTTP or the beanstalkd protocol. A webhook can deliver them to a URL instead.</p>`}
     ${consumer && html`<${Trouble} consumer=${consumer} />`}
     <${Fault} problem=${problem} />
     <div class="buttons start">
-      ${isUrl && consumer.stopped && html`<${Act} kind="first" does=${sendAgain}>Send again<//>`}
-      <${Act} does=${() => setOpen('address')}>${isUrl ? 'Change the address…' : 'Send them to an address…'}<//>
-      ${isUrl && html`<${Act} does=${() => setOpen('secret')}>New secret…<//>`}
-      ${consumer && html`<${Act} kind="danger" does=${() => setOpen('remove')}>Back to workers…<//>`}
+      ${isUrl && consumer.stopped && html`<${Act} kind="first" does=${sendAgain}>Resume delivery<//>`}
+      <${Act} does=${() => setOpen('address')}>${isUrl ? 'Edit webhook…' : 'Add webhook…'}<//>
+      ${isUrl && html`<${Act} does=${() => setOpen('secret')}>Rotate secret…<//>`}
+      ${consumer && html`<${Act} kind="danger" does=${() => setOpen('remove')}>Remove consumer…<//>`}
     </div>
     ${open === 'address' && html`<${Address} name=${name} consumer=${consumer} close=${close} />`}
     ${open === 'secret' && html`<${Rotate} name=${name} close=${close} />`}
@@ -78,11 +78,11 @@ export function ConsumerSettings({ queue: { name, consumer }, again }) {
 /** A secret, which no page shows again. @param {{text: string, close: () => void}} props */
 export function Secret({ text, close }) {
   // Only its button closes it.
-  return html`<${Dialog} key="secret" title="The secret of this webhook" close=${close} busy=${true}>
-    <p>The receiver needs it to check that messages come from here, with any library for Standard Webhooks.${' '}
-      <strong>It is shown only now.</strong></p>
+  return html`<${Dialog} key="secret" title="Webhook signing secret" close=${close} busy=${true}>
+    <p>The receiver uses this secret to verify requests, with any Standard Webhooks library.${' '}
+      <strong>It will not be shown again.</strong></p>
     <div class="command"><pre class="secret">${text}</pre><${Copy} text=${text} /></div>
-    <div class="buttons"><button type="button" class="first" onClick=${close}>I have it</button></div>
+    <div class="buttons"><button type="button" class="first" onClick=${close}>Done</button></div>
   <//>`;
 }
 
@@ -100,7 +100,7 @@ function Address({ name, consumer, close }) {
       const json = { kind: 'url', url, ...(own && { secret: own }), ...(grace !== currentGrace && { outage_grace_s: Number(grace) }) };
       const said = await ask('PUT', at`/queues/${name}/consumer`, { json });
       const isKept = !said.secret && !own;
-      say(`Messages of ${name} are sent to ${url}${isKept ? ', signed as before: “New secret…” makes another secret' : ''}`);
+      say(`Messages in ${name} are now sent to ${url}${isKept ? '. The secret is unchanged; use “Rotate secret…” to replace it' : ''}`);
       if (said.secret) setSecret(said.secret);
       else close();
     } catch (error) {
@@ -109,20 +109,20 @@ function Address({ name, consumer, close }) {
   };
   if (secret) return html`<${Secret} text=${secret} close=${close} />`;
   const input = (/** @type {(text: string) => void} */ set) => (/** @type {any} */ event) => set(event.target.value.trim());
-  return html`<${Dialog} title=${`Send messages of ${name} to an address`} close=${close}>
+  return html`<${Dialog} title=${`Webhook for ${name}`} close=${close}>
     <form onSubmit=${save}>
-      <p>Those that wait are sent at once, ${consumer?.url ? 'too' : 'and workers over HTTP get none any more'}.</p>
-      <${Field} label="Address" hint="https, on the internet; push_allow in the nodes’ configuration opens other networks.">
+      <p>Waiting messages are sent immediately.${!consumer?.url && ' HTTP workers can no longer pull from this queue.'}</p>
+      <${Field} label="URL" hint="Must be public and use https, unless the push_allow setting includes its network.">
         <input type="url" required autofocus maxlength="2048" placeholder="https://" value=${url} onInput=${input(setUrl)} />
       <//>
-      <${Field} label="Secret" hint=${consumer?.url ? 'Empty: it stays.' : 'Empty: one is made, and shown once.'}>
+      <${Field} label="Secret" hint=${consumer?.url ? 'Leave empty to keep the current secret.' : 'Leave empty to generate a secret, which is shown once.'}>
         <input autocomplete="off" spellcheck="false" placeholder="whsec_…" value=${own} onInput=${input(setOwn)} />
       <//>
       <${Field} label="Outage grace period, in seconds" hint=${graceText({ kind: 'url', outage_grace_s: Number(grace) })}>
         <input type="number" required min="0" value=${grace} onInput=${input(setGrace)} />
       <//>
       <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Send them there</button></div>
+      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Save webhook</button></div>
     </form>
   <//>`;
 }
@@ -142,18 +142,18 @@ function Rotate({ name, close }) {
     }
   };
   if (secret) return html`<${Secret} text=${secret} close=${close} />`;
-  return html`<${Dialog} title=${`A new secret for ${name}`} close=${close}>
+  return html`<${Dialog} title=${`Rotate the secret for ${name}`} close=${close}>
     <form onSubmit=${rotate}>
-      <p>Messages are signed with both for a while, so that the receiver can change over in that time.</p>
-      <${Field} label="The old one counts">
+      <p>Requests are signed with both secrets until the old one expires, so the receiver has time to switch.</p>
+      <${Field} label="The old secret expires">
         <select autofocus value=${overlap} onChange=${(/** @type {any} */ event) => setOverlap(event.target.value)}>
-          <option value=${DAY_S}>for another day</option>
-          <option value=${7 * DAY_S}>for another week</option>
-          <option value="0">no more: somebody else knows it</option>
+          <option value=${DAY_S}>in one day</option>
+          <option value=${7 * DAY_S}>in one week</option>
+          <option value="0">immediately (if compromised)</option>
         </select>
       <//>
       <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Make a new one</button></div>
+      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Rotate secret</button></div>
     </form>
   <//>`;
 }
@@ -165,17 +165,17 @@ function Remove({ name, isUrl, close }) {
     event.preventDefault();
     try {
       await ask('DELETE', at`/queues/${name}/consumer`);
-      say(`Workers get the messages of ${name}`);
+      say(`Removed the consumer of ${name}`);
       close();
     } catch (error) {
       setProblem(problemOf(error));
     }
   };
-  return html`<${Dialog} title=${`Give the messages of ${name} to workers`} close=${close}>
+  return html`<${Dialog} title=${`Remove the consumer of ${name}`} close=${close}>
     <form onSubmit=${remove}>
-      <p>No message is lost: they wait until a worker asks for them.${isUrl && ' The address and its secret are forgotten; an address that is set later gets a new one.'}</p>
+      <p>Messages stay in the queue until a worker pulls them.${isUrl && ' The URL and its secret are deleted; a new webhook gets a new secret.'}</p>
       <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="danger" autofocus>Back to workers</button></div>
+      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="danger" autofocus>Remove consumer</button></div>
     </form>
   <//>`;
 }

@@ -19,24 +19,24 @@ const LINES = /** @type {const} */ ([
 
 /** @type {[string, string][]} */
 const RANGES = [
-  ['1h', 'An hour'],
-  ['24h', 'A day'],
-  ['7d', 'A week'],
+  ['1h', '1 hour'],
+  ['24h', '1 day'],
+  ['7d', '1 week'],
 ];
 
 /** @type {[keyof Counts, string][]} */
 const TOTALS = [
   ['sent', 'sent'],
-  ['moved_in', 'moved here'],
+  ['moved_in', 'moved in'],
   ['delivered', 'delivered'],
-  ['done', 'done'],
-  ['failed', 'failures'],
-  ['died', 'died'],
+  ['done', 'completed'],
+  ['failed', 'failed'],
+  ['died', 'dead'],
   ['dropped', 'dropped'],
-  ['expired', 'too old'],
+  ['expired', 'expired'],
   ['deleted', 'deleted'],
-  ['moved_out', 'moved away'],
-  ['duplicates', 'duplicates refused'],
+  ['moved_out', 'moved out'],
+  ['duplicates', 'duplicates ignored'],
 ];
 
 /** @param {{name: string, totals?: Counts}} props */
@@ -48,14 +48,14 @@ export function History({ name, totals }) {
     { every: 5_000 },
   );
   return html`<div class="title">
-      <h2>${data?.step_s === 60 ? 'Each minute' : 'Each hour'}</h2>
+      <h2>${data?.step_s === 60 ? 'Messages per minute' : 'Messages per hour'}</h2>
       <span class="buttons">
         ${RANGES.map(([its, text]) => html`<button type="button" class="small" aria-pressed=${its === range} onClick=${() => setRange(its)}>${text}</button>`)}
       </span>
     </div>
     <${Fault} problem=${problem} again=${again} />
     <${Chart} series=${data} />
-    <h2>Since it is a queue</h2>
+    <h2>Totals since the queue was created</h2>
     <ul class="tiles small">${TOTALS.map(([part, text]) => html`<li class="tile"><span class="value">${count(totals?.[part])}</span><span class="label">${text}</span></li>`)}</ul>`;
 }
 
@@ -89,7 +89,7 @@ function Chart({ series }) {
       const box = place.current;
       if (isGone || !box) return;
       if (!loaded) {
-        box.textContent = 'The chart could not be loaded. Open this page again for it.';
+        box.textContent = 'The chart could not be loaded. Reload the page to try again.';
         return;
       }
       const Plot = loaded.default;
@@ -97,8 +97,8 @@ function Chart({ series }) {
       const build = () => {
         const colour = (/** @type {string} */ name) => getComputedStyle(box).getPropertyValue(name).trim();
         const axis = { stroke: colour('--quiet'), grid: { stroke: colour('--edge'), width: 1 }, ticks: { show: false } };
-        const lines = LINES.map(([label, its]) => ({
-          label,
+        const lines = LINES.map(([part, its]) => ({
+          label: new Map(TOTALS).get(part),
           stroke: colour(its),
           width: 2,
           points: { show: false },
@@ -108,7 +108,7 @@ function Chart({ series }) {
         const whole = (/** @type {unknown} */ _, /** @type {number[]} */ ticks) => ticks.map((tick) => (Number.isInteger(tick) ? count(tick) : ''));
         const options = {
           ...size,
-          series: [{ label: 'from', value: '{DD}.{MM}. {HH}:{mm}' }, ...lines],
+          series: [{ label: 'time', value: '{DD}.{MM}. {HH}:{mm}' }, ...lines],
           axes: [{ ...axis, space: 70, values: times }, { ...axis, size: 60, values: whole }],
           scales: { y: { range: (/** @type {unknown} */ _, /** @type {number} */ __, /** @type {number} */ most) => [0, Math.max(most || 0, 4) * 1.05] } },
           cursor: { drag: { x: false, y: false } },

@@ -19,8 +19,8 @@ export function KeysPage({ name }) {
     `${name}?${asked}`,
   );
   if (data?.keys.length === 0 && !cursor) {
-    return html`<${Empty}>No message here has a key. Those with the same key, a customer’s for instance, can be kept in order,
-      or take turns with the others.<//>`;
+    return html`<${Empty}>No messages have a key. Use keys, such as customer IDs, for FIFO ordering
+      or fair scheduling.<//>`;
   }
   const messages = (/** @type {string} */ key, /** @type {string} */ state) => to(['queues', name, 'messages'], { state, key });
   return html`<${Fault} problem=${problem} again=${again} />
@@ -35,7 +35,7 @@ export function KeysPage({ name }) {
             <th scope="row"><a href=${messages(key.key, 'ready')}>${key.key}</a></th>
             <td class="number" data-label="waiting">${count(key.waiting)}${key.waiting >= COUNTED_MAX && ' or more'}</td>
             <td class="number" data-label="in flight"><a href=${messages(key.key, 'in_flight')}>${count(key.in_flight)}</a></td>
-            <td>${key.blocked ? html`<span class="tag">waits for an earlier one</span>` : 'may start'}</td>
+            <td>${key.blocked ? html`<span class="tag">blocked by an earlier message</span>` : 'ready'}</td>
           </tr>`,
         )}
       </tbody>

@@ -37,26 +37,26 @@ export function MessagePage({ name, id, cluster, managed }) {
     if (change?.verb === 'retry') again();
     else go(to(['queues', name, 'messages'], { state }));
   };
-  return html`<p class="way"><a href=${to(['queues', name, 'messages'], { state })}>${state === 'dead' ? 'Dead letters' : `Messages ${STATES[state]}`}</a></p>
+  return html`<p class="way"><a href=${to(['queues', name, 'messages'], { state })}>${state === 'dead' ? 'Dead letters' : 'Messages'}</a></p>
     <div class="title">
       <h2>${data.id}</h2>
-      <span class=${state === 'dead' ? 'tag warn' : 'tag'}>${isGone ? 'not here any more' : STATES[state]}</span>
+      <span class=${state === 'dead' ? 'tag warn' : 'tag'}>${isGone ? 'no longer in this queue' : STATES[state]}</span>
       ${!isGone &&
       html`<span class="buttons">
         ${managed && data.body !== undefined && html`<${Act} needs="produce" does=${() => setSending(true)}>Edit and send…<//>`}
         ${verbs(state, [data]).map((verb) => html`<${Act} kind=${KINDS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
       </span>`}
     </div>
-    ${isGone ? html`<p>A worker has done it, or somebody deleted or moved it. This is what it was.</p>` : html`<${Fault} problem=${problem} again=${again} />`}
+    ${isGone ? html`<p>This message was completed, deleted or moved. Its last known state is shown.</p>` : html`<${Fault} problem=${problem} again=${again} />`}
     <dl>
-      <dt>Now</dt><dd><${Fate} message=${data} cluster=${cluster} /></dd>
+      <dt>Status</dt><dd><${Fate} message=${data} cluster=${cluster} /></dd>
       <dt>Sent</dt><dd><${Moment} at=${data.sent_at} /></dd>
       <dt>Deliveries</dt><dd>${count(data.attempt)}</dd>
       <dt>Failures</dt>
-      <dd>${count(state === 'dead' && data.died ? data.died.failures : data.failures)}${data.failures_left !== undefined && state !== 'dead' && `, ${count(data.failures_left)} more forgiven`}</dd>
+      <dd>${count(state === 'dead' && data.died ? data.died.failures : data.failures)}${data.failures_left !== undefined && state !== 'dead' && ` (retries left: ${count(data.failures_left)})`}</dd>
       <dt>Priority</dt><dd>${count(data.priority)}</dd>
       ${(data.key || data.labels) && html`<dt>Key and labels</dt><dd><${Tags} name=${name} state=${state} message=${data} /></dd>`}
-      ${data.died && html`<dt>Died in</dt><dd><a href=${to(['queues', data.died.queue])}>${data.died.queue}</a>, <${Moment} at=${data.died.at} /></dd>`}
+      ${data.died && html`<dt>Source queue</dt><dd><a href=${to(['queues', data.died.queue])}>${data.died.queue}</a>, <${Moment} at=${data.died.at} /></dd>`}
     </dl>
     <${Body} message=${data} />
     ${change && html`<${Change} plan=${change} close=${close} />`}

@@ -66,7 +66,7 @@ export function MessagesPage({ name, cluster, queue }) {
     again();
   };
   const inState = (/** @type {State} */ other) => to(['queues', name, 'messages'], { ...Object.fromEntries(filter), reason: '', state: other });
-  const whose = chosen.size ? several(chosen.size, 'chosen message') : filter.size ? 'all that match' : 'all of them';
+  const whose = chosen.size ? several(chosen.size, 'selected message') : filter.size ? 'all matches' : 'all messages';
   return html`<nav class="states" aria-label="State">
       ${STATES.map(([its, text]) => html`<a href=${inState(its)} aria-current=${its === state ? 'true' : undefined}>${text}</a>`)}
     </nav>
@@ -74,9 +74,9 @@ export function MessagesPage({ name, cluster, queue }) {
     <${Fault} problem=${problem} again=${again} />
     ${data?.messages.length
       ? html`<div class="bulk">
-            <span>With ${whose}:</span>
+            <span>Apply to ${whose}:</span>
             ${verbs(state, data.messages).map((verb) => html`<${Act} kind=${verb === 'delete' ? 'danger small' : 'small'} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
-            ${chosen.size > 0 && html`<button type="button" class="small" onClick=${() => setChosen(new Map())}>Choose none</button>`}
+            ${chosen.size > 0 && html`<button type="button" class="small" onClick=${() => setChosen(new Map())}>Clear selection</button>`}
           </div>
           <${List} name=${name} state=${state} messages=${data.messages} cluster=${cluster} chosen=${chosen} choose=${setChosen} />`
       : data && html`<${Nothing} state=${state} data=${data} filter=${filter} name=${name} managed=${queue?.managed} />`}
@@ -84,13 +84,13 @@ export function MessagesPage({ name, cluster, queue }) {
     html`<p class="pages">
       ${asked.get('cursor') && html`<a href=${to(['queues', name, 'messages'], { ...Object.fromEntries(asked), cursor: '' })}>First page</a>`}
       ${data.next && html`<a href=${to(['queues', name, 'messages'], { ...Object.fromEntries(asked), cursor: data.next })}>Next page</a>`}
-      ${filter.size > 0 && html`<span>${several(data.examined, 'message')} looked at for this page</span>`}
+      ${filter.size > 0 && html`<span>${several(data.examined, 'message')} scanned for this page</span>`}
     </p>`}
     ${change && html`<${Change} plan=${change} close=${close} />`}`;
 }
 
 /** @type {Record<import('./change.js').Verb, string>} */
-export const LABELS = { retry: 'Retry…', redrive: 'Return…', move: 'Move…', delete: 'Delete…' };
+export const LABELS = { retry: 'Retry…', redrive: 'Redrive…', move: 'Move…', delete: 'Delete…' };
 
 /** @param {{name: string, asked: URLSearchParams, messages: Message[]}} props */
 function Filter({ name, asked, messages }) {
@@ -126,15 +126,15 @@ function Filter({ name, asked, messages }) {
     <datalist id="labels">${[...known].map((label) => html`<option value=${label} />`)}</datalist>
     <label>Older than <input name="minutes" type="number" min="0" step="any" size="5" placeholder="minutes" defaultValue=${minutes} /></label>
     ${isDead &&
-    html`<label>Why
+    html`<label>Reason
       <select name="reason" defaultValue=${asked.get('reason') ?? ''}>
-        <option value="">for any reason</option>
-        <option value="attempts" selected=${asked.get('reason') === 'attempts'}>failed too often</option>
+        <option value="">any</option>
+        <option value="attempts" selected=${asked.get('reason') === 'attempts'}>retries exhausted</option>
         <option value="rejected" selected=${asked.get('reason') === 'rejected'}>rejected by a worker</option>
       </select>
     </label>`}
-    <button>Find</button>
-    ${labels.map(([part, value]) => html`<a class="tag" href=${without(part)} title="Look for others, too">${part.slice(6)}=${value} ✕</a>`)}
+    <button>Filter</button>
+    ${labels.map(([part, value]) => html`<a class="tag" href=${without(part)} title="Remove this filter">${part.slice(6)}=${value} ✕</a>`)}
   </form>`;
 }
 
@@ -153,7 +153,7 @@ function List({ name, state, messages, cluster, chosen, choose }) {
   return html`<table class="list messages">
     <thead>
       <tr>
-        <th scope="col"><input type="checkbox" aria-label="Choose all on this page" checked=${isAll} onChange=${all} /></th>
+        <th scope="col"><input type="checkbox" aria-label="Select all on this page" checked=${isAll} onChange=${all} /></th>
         <th scope="col">Message</th>
         <th scope="col">Sent</th>
         <th scope="col">${HEADINGS[state]}</th>
@@ -162,11 +162,11 @@ function List({ name, state, messages, cluster, chosen, choose }) {
     <tbody>
       ${messages.map(
         (message) => html`<tr key=${message.id}>
-          <td><input type="checkbox" aria-label=${`Choose ${message.id}`} checked=${chosen.has(message.id)} onChange=${() => one(message)} /></td>
+          <td><input type="checkbox" aria-label=${`Select ${message.id}`} checked=${chosen.has(message.id)} onChange=${() => one(message)} /></td>
           <th scope="row">
             <a href=${to(['queues', name, 'messages', message.id])}>${message.id}</a>
             <${Tags} name=${name} state=${state} message=${message} />
-            <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}, open it to see them`}</code>
+            <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}; open the message to view it`}</code>
           </th>
           <td class="sent"><${Moment} at=${message.sent_at} /></td>
           <td><${Fate} message=${message} cluster=${cluster} /></td>
@@ -177,15 +177,15 @@ function List({ name, state, messages, cluster, chosen, choose }) {
 }
 
 /** @type {Record<State, string>} */
-const HEADINGS = { ready: 'Failures', delayed: 'Ready', in_flight: 'Who has it', dead: 'Why' };
+const HEADINGS = { ready: 'Failures', delayed: 'Ready', in_flight: 'Worker', dead: 'Reason' };
 
 /** @param {{name: string, state: State, message: Message}} props */
 export function Tags({ name, state, message }) {
   const only = (/** @type {string} */ part, /** @type {string} */ value) => to(['queues', name, 'messages'], { state, [part]: value });
   const { key } = message;
-  return html`${key && html`<a class="tag" href=${only('key', key)} title="Its key: show only these">${key}</a>`}
+  return html`${key && html`<a class="tag" href=${only('key', key)} title="Filter by this key">${key}</a>`}
   ${Object.entries(message.labels ?? {}).map(
-    ([label, value]) => html`<a class="tag" href=${only(`label.${label}`, value)} title="Show only these">${label}=${value}</a>`,
+    ([label, value]) => html`<a class="tag" href=${only(`label.${label}`, value)} title="Filter by this label">${label}=${value}</a>`,
   )}`;
 }
 
@@ -207,7 +207,7 @@ export function Fate({ message, cluster }) {
     const reason = died.reason === 'rejected' ? 'rejected' : `failed ${several(died.failures, 'time')}`;
     return html`${reason}, <${Moment} at=${died.at} /> ${why}`;
   }
-  return html`${failed || 'none'} ${why}`;
+  return html`${failed || 'no failures'} ${why}`;
 }
 
 /** For how long a worker has it. @param {{message: Message}} props */
@@ -224,19 +224,19 @@ export function Since({ message: { held_since: since } }) {
 export function holder({ held_by: client }, cluster) {
   if (!client) return 'an HTTP worker';
   const node = cluster?.members.find((member) => member.id === client.node)?.name ?? `node ${client.node}`;
-  return `connection ${client.connection} of ${node}`;
+  return `connection ${client.connection} on ${node}`;
 }
 
 /** @param {{state: State, data: Messages, filter: URLSearchParams, name: string, managed?: boolean}} props */
 function Nothing({ state, data, filter, name, managed }) {
-  if (data.next) return html`<${Empty}>None among the first ${count(data.examined)}. Go on with the next page.<//>`;
-  if (filter.size) return html`<${Empty}>None match. <a href=${to(['queues', name, 'messages'], { state })}>Show all</a><//>`;
+  if (data.next) return html`<${Empty}>No matches in the first ${count(data.examined)} messages. Try the next page.<//>`;
+  if (filter.size) return html`<${Empty}>No matching messages. <a href=${to(['queues', name, 'messages'], { state })}>Show all</a><//>`;
   const texts = {
-    ready: managed ? 'Nothing waits for a worker. “Send a message” puts one here.' : 'Nothing waits for a worker.',
-    delayed: 'Nothing is kept back for later.',
-    in_flight: 'No worker has anything.',
-    dead: 'No dead letters: what fails too often, or is buried, appears here.',
+    ready: managed ? 'No ready messages. Use “Send a message” to add one.' : 'No ready messages.',
+    delayed: 'No delayed messages.',
+    in_flight: 'No messages are in flight.',
+    dead: 'No dead letters. Messages appear here when they are buried or exhaust their retries.',
   };
-  const later = html` <a href=${to(['queues', name, 'messages'], { state: 'delayed' })}>What is tried again later</a>`;
-  return html`<${Empty}>${texts[state] ?? 'Nothing is here.'}${state === 'dead' && managed && later}<//>`;
+  const later = html` <a href=${to(['queues', name, 'messages'], { state: 'delayed' })}>Show pending retries</a>`;
+  return html`<${Empty}>${texts[state] ?? 'No messages.'}${state === 'dead' && managed && later}<//>`;
 }

@@ -33,7 +33,7 @@ export function QueuePage({ name, rest, cluster }) {
     ${problem?.code === 'queue_not_found' && !queue
       ? html`<${Fault} problem=${problem} again=${again} />`
       : html`<nav class="tabs" aria-label=${name}>
-          ${tab('', 'Now')}${tab('messages', 'Messages', { state: queue?.buried ? 'dead' : 'ready' })}${queue?.managed && tab('keys', 'Keys')}${tab('settings', 'Settings')}
+          ${tab('', 'Overview')}${tab('messages', 'Messages', { state: queue?.buried ? 'dead' : 'ready' })}${queue?.managed && tab('keys', 'Keys')}${tab('settings', 'Settings')}
         </nav>
         <${Fault} problem=${problem} again=${again} />
         ${page === 'messages' && !id && html`<${MessagesPage} name=${name} cluster=${cluster} queue=${queue} />`}
@@ -61,9 +61,9 @@ function Heading({ name, queue, again }) {
   };
   return html`<div class="title">
       <h1>${name}</h1>
-      ${queue && !queue.managed && html`<span class="tag" title="Only beanstalkd clients know it">tube</span>`}
+      ${queue && !queue.managed && html`<span class="tag" title="A plain beanstalkd tube, without a queue policy">tube</span>`}
       ${queue && isPaused && html`<span class="tag warn">${pauseLeft(queue.pause_left_s)}</span>`}
-      ${queue?.settings?.closed && html`<span class="tag warn">takes no messages</span>`}
+      ${queue?.settings?.closed && html`<span class="tag warn">closed</span>`}
       ${queue &&
       html`<span class="buttons">
         ${queue.managed && html`<${Act} kind="first" needs="produce" does=${() => setOpen('send')}>Send a message<//>`}
@@ -81,32 +81,32 @@ function Now({ stats: { queue, totals, per_minute: rates } }) {
   const { name, settings } = queue;
   const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
   return html`<ul class="tiles">
-      <${Tile} label="ready" value=${count(queue.ready)} href=${inState('ready')} hint="They wait for a worker" />
-      <${Tile} label="delayed" value=${count(queue.delayed)} href=${inState('delayed')} hint="They will be ready later" />
-      <${Tile} label="in flight" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Workers have them" />
-      <${Tile} label="buried" value=${count(queue.buried)} href=${inState('dead')} tone=${queue.buried ? 'warn' : ''} hint="They were laid aside" />
+      <${Tile} label="ready" value=${count(queue.ready)} href=${inState('ready')} hint="Waiting for a worker" />
+      <${Tile} label="delayed" value=${count(queue.delayed)} href=${inState('delayed')} hint="Scheduled for later delivery" />
+      <${Tile} label="in flight" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Being processed by workers" />
+      <${Tile} label="buried" value=${count(queue.buried)} href=${inState('dead')} tone=${queue.buried ? 'warn' : ''} hint="Set aside until retried or deleted" />
       <${Tile} label="workers waiting" value=${count(queue.waiting)} />
-      <${Tile} label="longest wait" value=${span(queue.oldest_age_s)} hint="Of the ready ones" />
-      <${Tile} label="in all bodies" value=${bytes(queue.bytes)} />
+      <${Tile} label="longest wait" value=${span(queue.oldest_age_s)} hint="Age of the oldest ready message" />
+      <${Tile} label="total body size" value=${bytes(queue.bytes)} />
     </ul>
     <${ConsumerLine} queue=${queue} />
     ${settings?.dead_letter_queue &&
-    html`<p>What fails too often goes to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
-      <a href=${inState('dead')}>See its dead letters</a></p>`}
+    html`<p>Messages that exhaust their retries move to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
+      <a href=${inState('dead')}>View dead letters</a></p>`}
     ${queue.managed
-      ? html`<h2>A minute, over the last five</h2>
+      ? html`<h2>Rate per minute (5-minute average)</h2>
           <ul class="tiles">
             <${Tile} label="sent" value=${rate(rates?.sent)} />
             <${Tile} label="delivered" value=${rate(rates?.delivered)} />
-            <${Tile} label="done" value=${rate(rates?.done)} />
+            <${Tile} label="completed" value=${rate(rates?.done)} />
             <${Tile} label="failed" value=${rate(rates?.failed)} />
-            <${Tile} label="died" value=${rate(rates?.died)} />
+            <${Tile} label="dead" value=${rate(rates?.died)} />
           </ul>
           <${History} name=${name} totals=${totals} />`
       : html`<section class="empty">
-          <p>This is a plain tube, as beanstalkd has them. As a queue it would have a history, retries and dead letters, and its
-            workers would stay as they are.</p>
-          <p><a href=${to(['queues', name, 'settings'])}>Make it a queue</a></p>
+          <p>This is a plain beanstalkd tube. Convert it to a managed queue to add history, retries and dead letters. Its
+            workers need no changes.</p>
+          <p><a href=${to(['queues', name, 'settings'])}>Convert to a queue</a></p>
         </section>`}`;
 }
 
@@ -119,7 +119,7 @@ function Pause({ name, close }) {
     const time = minutes ? { for_s: Math.max(1, Math.round(Number(minutes) * 60)) } : {};
     try {
       await ask('POST', at`/queues/${name}/pause`, { json: time });
-      say(`${name} is paused`);
+      say(`Paused ${name}`);
       close();
     } catch (error) {
       setProblem(problemOf(error));
@@ -127,8 +127,8 @@ function Pause({ name, close }) {
   };
   return html`<${Dialog} title=${`Pause ${name}`} close=${close}>
     <form onSubmit=${pause}>
-      <p>It goes on taking messages and delivers none. Workers keep what they have.</p>
-      <${Field} label="Minutes" hint="Empty: until somebody resumes it.">
+      <p>A paused queue accepts messages but delivers none. Messages in flight are unaffected.</p>
+      <${Field} label="Minutes" hint="Leave empty to pause until resumed.">
         <input type="number" min="0.1" step="any" autofocus value=${minutes}
           onInput=${(/** @type {any} */ event) => setMinutes(event.target.value)} />
       <//>
@@ -154,7 +154,7 @@ function DeleteQueue({ queue, close }) {
       const path = at`/queues/${name}`;
       if (there === 0) await ask('DELETE', path);
       else await dropAll(path);
-      say(`${name} is deleted`);
+      say(`Deleted ${name}`);
       close();
       go(to(['queues']));
     } catch (error) {
@@ -164,15 +164,15 @@ function DeleteQueue({ queue, close }) {
   };
   return html`<${Dialog} title=${`Delete ${name}`} close=${close} busy=${isBusy}>
     <form onSubmit=${drop}>
-      <p>Its settings and its history go${there > 0 && html`, and <strong>${several(there, 'message')}</strong> with them, those that
-        workers have included`}. <strong>This can’t be undone.</strong> beanstalkd clients that use or watch it keep a plain tube.</p>
-      <${Field} label=${`Type ${name} to go on`}>
+      <p>This deletes the queue’s settings and history${there > 0 && html`, and <strong>${several(there, 'message')}</strong>, including
+        any in flight`}. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
+      <${Field} label=${`Type ${name} to confirm`}>
         <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />
       <//>
       <${Fault} problem=${problem} />
       <div class="buttons">
         <button type="button" disabled=${isBusy} onClick=${close}>Cancel</button>
-        <button class="danger" disabled=${isBusy || typed !== name}>${isBusy ? 'Deleting…' : 'Delete it'}</button>
+        <button class="danger" disabled=${isBusy || typed !== name}>${isBusy ? 'Deleting…' : 'Delete'}</button>
       </div>
     </form>
   <//>`;

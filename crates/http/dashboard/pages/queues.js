@@ -41,7 +41,7 @@ function pace() {
  */
 export async function holdBack(name, pause) {
   await ask('POST', pause ? at`/queues/${name}/pause` : at`/queues/${name}/resume`);
-  say(pause ? `${name} is paused: it takes messages and delivers none` : `${name} goes on`);
+  say(pause ? `Paused ${name}: it accepts messages but delivers none` : `Resumed ${name}`);
 }
 
 export function QueuesPage() {
@@ -64,12 +64,12 @@ export function QueuesPage() {
     </div>
     <ul class="tiles">
       <${Tile} label="queues and tubes" value=${count(totals?.queues)} />
-      <${Tile} label="ready" value=${count(totals?.ready)} hint="Messages that wait for a worker" />
-      <${Tile} label="delayed" value=${count(totals?.delayed)} hint="Messages that will be ready later" />
-      <${Tile} label="in flight" value=${count(totals?.in_flight)} hint="Messages that workers have" />
-      <${Tile} label="buried" value=${count(totals?.buried)} tone=${totals?.buried ? 'warn' : ''} hint="Messages that were laid aside" />
+      <${Tile} label="ready" value=${count(totals?.ready)} hint="Waiting for a worker" />
+      <${Tile} label="delayed" value=${count(totals?.delayed)} hint="Scheduled for later delivery" />
+      <${Tile} label="in flight" value=${count(totals?.in_flight)} hint="Being processed by workers" />
+      <${Tile} label="buried" value=${count(totals?.buried)} tone=${totals?.buried ? 'warn' : ''} hint="Set aside until retried or deleted" />
       <${Tile} label="workers waiting" value=${count(totals?.waiting)} />
-      <${Tile} label="sent a second" value=${rate(pace())} hint="Since this page was opened, at most for three minutes" />
+      <${Tile} label="sent per second" value=${rate(pace())} hint="Average since this page was opened, over at most three minutes" />
     </ul>
     <${Filter} query=${query} />
     <${Fault} problem=${problem} again=${again} />
@@ -87,7 +87,7 @@ function ByName() {
     go(to(['queues', name]));
   };
   return html`<form class="narrow" onSubmit=${open}>
-    <${Field} label="Open a queue that you may see">
+    <${Field} label="Open a queue by name">
       <input required value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} />
     <//>
     <button class="first">Open</button>
@@ -105,10 +105,10 @@ function Filter({ query }) {
     go(to(['queues'], { prefix: text.trim(), sort }));
   };
   return html`<form class="filter" role="search" onSubmit=${filter}>
-    <label>Name begins with
+    <label>Name prefix
       <input type="search" value=${text} onInput=${(/** @type {any} */ event) => setText(event.target.value)} />
     </label>
-    <label>Order
+    <label>Sort
       <select value=${sort} onChange=${(/** @type {any} */ event) => go(to(['queues'], { prefix, sort: event.target.value }))}>
         <option value="">by name</option>
         <option value="backlog">most ready first</option>
@@ -116,7 +116,7 @@ function Filter({ query }) {
         <option value="failures">most failures first</option>
       </select>
     </label>
-    <button>Find</button>
+    <button>Filter</button>
   </form>`;
 }
 
@@ -126,7 +126,7 @@ function List({ found, query, again }) {
   const sort = query.get('sort') ?? '';
   const isFirst = !query.get('cursor');
   if (found.queues.length === 0) {
-    return html`<${Empty}>No queue’s name begins with “${prefix}”. <a href=${to(['queues'])}>Show all</a><//>`;
+    return html`<${Empty}>No queue name starts with “${prefix}”. <a href=${to(['queues'])}>Show all</a><//>`;
   }
   return html`<table class="list">
       <thead>
@@ -139,7 +139,7 @@ function List({ found, query, again }) {
           <th scope="col" class="number" >Failed in 1 h</th>
           <th scope="col" class="number">Workers waiting</th>
           <th scope="col" class="number">Longest wait</th>
-          <th scope="col">Lately</th>
+          <th scope="col">Trend</th>
           <th scope="col"><span class="hidden">Actions</span></th>
         </tr>
       </thead>
@@ -148,7 +148,7 @@ function List({ found, query, again }) {
     <p class="pages">
       ${!isFirst && html`<a href=${to(['queues'], { prefix, sort })}>First page</a>`}
       ${found.next && html`<a href=${to(['queues'], { prefix, sort, cursor: found.next })}>Next page</a>`}
-      ${sort && found.queues.length >= 50 && html`<span>These are the first 50.</span>`}
+      ${sort && found.queues.length >= 50 && html`<span>Showing the first 50.</span>`}
     </p>
     ${found.totals.sent === 0 && html`<${First} />`}`;
 }
@@ -171,7 +171,7 @@ function Row({ queue, again }) {
   return html`<tr>
     <th scope="row">
       <a href=${to(['queues', name])}>${name}</a>
-      ${!queue.managed && html` <span class="tag" title="Only beanstalkd clients know it">tube</span>`}
+      ${!queue.managed && html` <span class="tag" title="A plain beanstalkd tube, without a queue policy">tube</span>`}
       ${isPaused && html` <span class="tag warn">${pauseLeft(queue.pause_left_s)}</span>`}
     </th>
     ${number('ready', queue.ready, 'ready')}
@@ -185,7 +185,7 @@ function Row({ queue, again }) {
     <td class="number" data-label="longest wait">${span(queue.oldest_age_s)}</td>
     <td class="chart"><${Trend} values=${seen.get(name) ?? []} label=${`Messages in ${name} since this page was opened`} /></td>
     <td class="actions">
-      <${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Deliver messages again' : 'Take messages, but deliver none'}>
+      <${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting messages'}>
         ${isPaused ? 'Resume' : 'Pause'}<span class="hidden"> ${name}</span>
       <//>
     </td>
@@ -196,9 +196,9 @@ function Row({ queue, again }) {
 function First() {
   const url = new URL('v1/queues/emails', location.href.split('#')[0]).href;
   return html`<section class="empty">
-    <h2>Nothing was ever sent here</h2>
-    <p>Put a job with any beanstalkd client (port 11300, if nobody has changed it), and its tube appears here. Or make a
-      queue, which has retries and dead letters, and send it a message:</p>
+    <h2>No messages yet</h2>
+    <p>Put a job with any beanstalkd client (port 11300 by default), and its tube appears here. Or create a
+      managed queue, which has retries and dead letters, and send it a message:</p>
     <${Command} text=${`curl -X PUT ${url}\ncurl ${url}/messages -H 'content-type: application/json' -d '{"body": {"to": "ann"}}'`} />
   </section>`;
 }
@@ -211,7 +211,7 @@ function NewQueue({ close }) {
     event.preventDefault();
     try {
       await ask('PUT', at`/queues/${name}`, { json: {}, headers: { 'if-none-match': '*' } });
-      say(`${name} is there`);
+      say(`Created ${name}`);
       close();
       go(to(['queues', name, 'settings']));
     } catch (error) {
@@ -220,14 +220,14 @@ function NewQueue({ close }) {
   };
   return html`<${Dialog} title="New queue" close=${close}>
     <form onSubmit=${make}>
-      <${Field} label="Name" hint="Letters, digits and + / ; . $ _ ( ) -. A plain tube of that name becomes a queue, with all that is in it.">
+      <${Field} label="Name" hint="Letters, digits and + / ; . $ _ ( ) -. An existing tube with this name is converted and keeps its jobs.">
         <input required maxlength="200" autofocus value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} />
       <//>
-      <p>It forgives ${several(3, 'failure')} of each message, unless you set something else next.</p>
+      <p>By default, a failed message is retried ${several(3, 'time')}. You can change this on the next page.</p>
       <${Fault} problem=${problem} />
       <div class="buttons">
         <button type="button" onClick=${close}>Cancel</button>
-        <button class="first">Make it</button>
+        <button class="first">Create</button>
       </div>
     </form>
   <//>`;

@@ -106,8 +106,8 @@ export function ScheduleForm({ schedule, close }) {
       const said = await ask('PUT', at`/schedules/${form.name}`, { text: written(form, schedule), headers });
       // Its queue was made before, perhaps by a request whose answer was lost.
       const isKept = !schedule && form.to === 'url' && !said.secret;
-      const kept = isKept ? `, signed as before: “New secret…” in the settings of ${said.queue} makes another secret` : '';
-      say(`${form.name} is ${schedule ? 'changed' : 'there'}${kept}`);
+      const kept = isKept ? `. The secret is unchanged; use “Rotate secret…” in the settings of ${said.queue} to replace it` : '';
+      say(`${schedule ? 'Updated' : 'Created'} ${form.name}${kept}`);
       if (said.secret) setSecret(said.secret);
       else close();
     } catch (error) {
@@ -118,25 +118,25 @@ export function ScheduleForm({ schedule, close }) {
     try {
       await ask('PUT', at`/queues/${form.queue}`, { json: {}, headers: { 'if-none-match': '*' } });
       setProblem(undefined);
-      say(`${form.queue} is there: now save the schedule`);
+      say(`Created ${form.queue}. Now save the schedule.`);
     } catch (error) {
       setProblem(problemOf(error));
     }
   };
   if (secret) return html`<${Secret} text=${secret} close=${close} />`;
   const isUrl = form.to === 'url';
-  const hint = form.body === '' || isJson(form.body) ? 'JSON' : 'This is no JSON: it goes as a JSON text, in quotes.';
-  return html`<${Dialog} title=${schedule ? `Change ${schedule.name}` : 'New schedule'} close=${close}>
+  const hint = form.body === '' || isJson(form.body) ? 'JSON' : 'Not valid JSON. It will be sent as a JSON string.';
+  return html`<${Dialog} title=${schedule ? `Edit ${schedule.name}` : 'New schedule'} close=${close}>
     <form onSubmit=${save}>
       ${schedule?.error && html`<p class="health warn"><strong>This schedule is failing:</strong> ${schedule.error}</p>`}
       ${!schedule && html`<${Field} label="Name"><input required autofocus maxlength="191" ...${input('name')} /><//>`}
       <div class="fields">
-        <${Field} label="Sends">
-          <select ...${input('kind')}><option value="cron">again and again</option><option value="once">once</option></select>
+        <${Field} label="Type">
+          <select ...${input('kind')}><option value="cron">recurring</option><option value="once">one-time</option></select>
         <//>
         ${form.kind === 'once'
-          ? html`<${Field} label="When" hint=${`By this browser’s clock (${own()}).`}><input type="datetime-local" required ...${input('at')} /><//>`
-          : html`<${Field} label="When" hint=${inWords(form.cron) ?? 'Minute, hour, day of the month, month, weekday; * is all.'}>
+          ? html`<${Field} label="When" hint=${`In this browser’s time zone (${own()}).`}><input type="datetime-local" required ...${input('at')} /><//>`
+          : html`<${Field} label="When" hint=${inWords(form.cron) ?? 'Cron fields: minute, hour, day of month, month, day of week.'}>
                 <input required list="common" spellcheck="false" placeholder="30 9 * * MON-FRI" ...${input('cron')} />
               <//>
               <datalist id="common">${COMMON.map((cron) => html`<option value=${cron}>${inWords(cron)}</option>`)}</datalist>
@@ -145,25 +145,25 @@ export function ScheduleForm({ schedule, close }) {
       </div>
       <${Preview} form=${form} />
       <div class="fields">
-        <${Field} label="To">
-          <select ...${input('to')} disabled=${Boolean(schedule)}><option value="queue">a queue</option><option value="url">a web address</option></select>
+        <${Field} label="Target">
+          <select ...${input('to')} disabled=${Boolean(schedule)}><option value="queue">a queue</option><option value="url">a webhook</option></select>
         <//>
         ${isUrl
-          ? html`<${Field} label="Address" hint="It gets a signed POST, as a webhook."><input type="url" required placeholder="https://" ...${input('url')} /><//>`
+          ? html`<${Field} label="URL" hint="Receives a signed POST request."><input type="url" required placeholder="https://" ...${input('url')} /><//>`
           : html`<${Field} label="Queue"><input required maxlength="200" ...${input('queue')} /><//>`}
       </div>
-      <${Field} label="Body of each message" hint=${hint}><textarea rows="4" spellcheck="false" ...${input('body')}></textarea><//>
-      <${Field} label="If nothing could be sent in time" hint="Because there was no majority, or the queue was full.">
+      <${Field} label="Message body" hint=${hint}><textarea rows="4" spellcheck="false" ...${input('body')}></textarea><//>
+      <${Field} label="Missed runs" hint="A run is missed if the cluster has no majority or the queue is full.">
         <select ...${input('missed')}>
-          <option value="once">one message follows for all that were missed</option>
-          <option value="skip">they are left out</option>
+          <option value="once">send one message for all missed runs</option>
+          <option value="skip">skip them</option>
         </select>
       <//>
       <${Fault} problem=${problem} />
       <div class="buttons">
-        ${problem?.code === 'queue_not_found' && html`<${Act} queue="*" does=${makeQueue}>Make the queue ${form.queue}<//>`}
+        ${problem?.code === 'queue_not_found' && html`<${Act} queue="*" does=${makeQueue}>Create queue ${form.queue}<//>`}
         <button type="button" onClick=${close}>Cancel</button>
-        <button class="first">${schedule ? 'Save' : 'Make it'}</button>
+        <button class="first">${schedule ? 'Save' : 'Create'}</button>
       </div>
     </form>
   <//>`;
@@ -192,7 +192,7 @@ function Preview({ form }) {
     };
   }, [kind, cron, zone, once]);
   return html`<div class="preview" role="status">
-    ${isEmpty && html`<small>Here you will see when it sends.</small>`}
+    ${isEmpty && html`<small>The next runs will appear here.</small>`}
     ${!isEmpty && said.problem && html`<span class="error">${said.problem.detail || said.problem.title}</span>`}
     ${!isEmpty && said.next && html`Next: <${Next} times=${said.next} zone=${kind === 'once' ? undefined : zone} />`}
   </div>`;

@@ -40,7 +40,7 @@ export function SchedulesPage() {
     html`<table class="list schedules">
       <thead>
         <tr>
-          <th scope="col">Schedule</th><th scope="col">Sends to</th><th scope="col">Next</th><th scope="col">Last</th>
+          <th scope="col">Schedule</th><th scope="col">Target</th><th scope="col">Next run</th><th scope="col">Last run</th>
           <th scope="col"><span class="hidden">Actions</span></th>
         </tr>
       </thead>
@@ -70,9 +70,9 @@ function Row({ schedule, again, edit, remove }) {
     }
     again();
   };
-  const run = () => tell('run', ({ id }) => (id ? `${id} is in ${queue}` : `${name} has sent its message`));
+  const run = () => tell('run', ({ id }) => (id ? `Sent ${id} to ${queue}` : `Ran ${name}`));
   const hold = () =>
-    paused ? tell('resume', () => `${name} goes on; what it would have sent meanwhile is left out`) : tell('pause', () => `${name} is paused`);
+    paused ? tell('resume', () => `Resumed ${name}; runs that fell within the pause are skipped`) : tell('pause', () => `Paused ${name}`);
   /** @type {(text: string, does: () => void, more?: {hint?: string, kind?: string}) => any} */
   const button = (text, does, { hint, kind = '' } = {}) =>
     html`<${Act} kind=${`small ${kind}`} queue="*" does=${does} hint=${hint}>${text}<span class="hidden"> ${name}</span><//> `;
@@ -82,13 +82,13 @@ function Row({ schedule, again, edit, remove }) {
       <${Rule} schedule=${schedule} />
     </th>
     <td>
-      <span class="before">to </span><a href=${to(['queues', queue])}>${queue.startsWith(OWN_QUEUE) ? 'a web address' : queue}</a>
+      <span class="before">to </span><a href=${to(['queues', queue])}>${queue.startsWith(OWN_QUEUE) ? 'a webhook' : queue}</a>
     </td>
-    <td><${Next} times=${next} zone=${schedule.zone} empty=${paused ? 'not while it is paused' : 'never: it is over'} /></td>
+    <td><${Next} times=${next} zone=${schedule.zone} empty=${paused ? 'none while paused' : 'none (finished)'} /></td>
     <td><span class="before">last: </span><${Last} schedule=${schedule} />
       ${schedule.error && html`<div><span class="tag warn">failing</span> ${schedule.error}</div>`}</td>
     <td class="actions">
-      ${button('Run now', run, { hint: 'Send its message once; its times stay as they are' })}${button(paused ? 'Resume' : 'Pause', hold)}
+      ${button('Run now', run, { hint: 'Send the message now, without changing the schedule' })}${button(paused ? 'Resume' : 'Pause', hold)}
       ${button('Edit…', edit)}${button('Remove…', remove, { kind: 'danger' })}
     </td>
   </tr>`;
@@ -96,23 +96,23 @@ function Row({ schedule, again, edit, remove }) {
 
 /** When it sends, in words if there are some. @param {{schedule: Schedule}} props */
 function Rule({ schedule: { cron, zone, at: once } }) {
-  if (!cron) return html`<small>Once${once && `, ${clock(once)} by this browser’s clock`}</small>`;
+  if (!cron) return html`<small>Once${once && `, ${clock(once)} local time`}</small>`;
   const words = inWords(cron);
   return html`<small>${words ?? html`<code>${cron}</code>`}, ${zone} ${words && html`<code class="cron">${cron}</code>`}</small>`;
 }
 
 /** @param {{schedule: Schedule}} props */
 function Last({ schedule: { last_at: when, last_status: status, last_missed: missed } }) {
-  if (!when) return html`<span class="quiet">nothing yet</span>`;
-  const before = missed ? html` <span class="tag warn" title="The cluster had no majority then, or the queue was full">${several(missed, 'time')} missed before</span>` : '';
-  return html`${status === 'skipped' ? html`<span class="tag warn" title="The cluster had no majority then, or the queue was full">left out</span>` : 'sent'} <${Moment} at=${when} />${before}`;
+  if (!when) return html`<span class="quiet">never</span>`;
+  const before = missed ? html` <span class="tag warn" title="The cluster had no majority, or the queue was full">${several(missed, 'earlier run')} missed</span>` : '';
+  return html`${status === 'skipped' ? html`<span class="tag warn" title="The cluster had no majority, or the queue was full">skipped</span>` : 'sent'} <${Moment} at=${when} />${before}`;
 }
 
 function First() {
   return html`<section class="empty">
-    <h2>Nothing is sent by the clock yet</h2>
-    <p>A schedule puts a message into a queue again and again, like cron, or once. It comes exactly once, whatever node is down.
-      “New schedule” makes one, and so does:</p>
+    <h2>No schedules yet</h2>
+    <p>A schedule sends a message to a queue once or on a cron schedule. Each run sends exactly one message, even if a node fails.
+      Choose “New schedule”, or run:</p>
     <${Command} text=${'trellis schedules create report --cron "30 9 * * MON-FRI" --queue reports --body \'{"kind": "daily"}\''} />
   </section>`;
 }
@@ -124,7 +124,7 @@ function Remove({ schedule: { name, queue }, close }) {
     event.preventDefault();
     try {
       await ask('DELETE', at`/schedules/${name}`);
-      say(`${name} is removed`);
+      say(`Removed ${name}`);
       close();
     } catch (error) {
       setProblem(problemOf(error));
@@ -132,9 +132,9 @@ function Remove({ schedule: { name, queue }, close }) {
   };
   return html`<${Dialog} title=${`Remove ${name}`} close=${close}>
     <form onSubmit=${remove}>
-      <p>It sends nothing any more. What it has sent stays in ${queue}. <strong>This can’t be undone</strong>; “Pause” can.</p>
+      <p>Messages already sent stay in ${queue}. <strong>This cannot be undone.</strong> To stop the schedule temporarily, pause it.</p>
       <${Fault} problem=${problem} />
-      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="danger" autofocus>Remove it</button></div>
+      <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="danger" autofocus>Remove</button></div>
     </form>
   <//>`;
 }

@@ -29,14 +29,14 @@ export function Send({ name, close, like }) {
     setRepeat(again);
     try {
       const said = await ask('POST', at`/queues/${name}/messages`, { text, headers: { 'idempotency-key': again.key } });
-      say(`${said.messages[0].id} is in ${name}`);
+      say(`Sent ${said.messages[0].id} to ${name}`);
       close();
     } catch (error) {
       setProblem(problemOf(error));
     }
   };
   const input = (/** @type {(text: string) => void} */ set) => (/** @type {any} */ event) => set(event.target.value);
-  const hint = body === '' || isJson(body) ? 'JSON' : 'This is no JSON: it goes as a JSON text, in quotes.';
+  const hint = body === '' || isJson(body) ? 'JSON' : 'Not valid JSON. It will be sent as a JSON string.';
   return html`<${Dialog} title=${`Send a message to ${name}`} close=${close}>
     <form onSubmit=${send}>
       <${Field} label="Body" hint=${hint}>
@@ -44,10 +44,10 @@ export function Send({ name, close, like }) {
       <//>
       <div class="fields">
         <${Field} label="Delay in seconds"><input type="number" min="0" max="604800" value=${delay} onInput=${input(setDelay)} /><//>
-        <${Field} label="Key" hint="Messages of one key can be kept in order."><input maxlength="128" value=${key} onInput=${input(setKey)} /><//>
+        <${Field} label="Key" hint="Groups messages for FIFO ordering and fairness."><input maxlength="128" value=${key} onInput=${input(setKey)} /><//>
       </div>
-      <${Field} label="Labels" hint="One a line: name=value"><textarea rows="2" spellcheck="false" value=${labels} onInput=${input(setLabels)}></textarea><//>
-      ${like && html`<p>${like.id} stays where it is: delete it if this one replaces it.</p>`}
+      <${Field} label="Labels" hint="One name=value pair per line"><textarea rows="2" spellcheck="false" value=${labels} onInput=${input(setLabels)}></textarea><//>
+      ${like && html`<p>The original, ${like.id}, is kept. Delete it if this message replaces it.</p>`}
       <${Fault} problem=${problem} />
       <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Send</button></div>
     </form>

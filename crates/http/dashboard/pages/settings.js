@@ -65,7 +65,7 @@ function Plain({ name, again }) {
   const make = async (/** @type {object} */ json) => {
     try {
       await ask('PUT', at`/queues/${name}`, { json, headers: { 'if-none-match': '*' } });
-      say(`${name} is a queue`);
+      say(`Converted ${name} to a queue`);
       again();
     } catch (error) {
       setProblem(problemOf(error));
@@ -73,12 +73,12 @@ function Plain({ name, again }) {
   };
   return html`<section>
     <h2>This is a plain tube</h2>
-    <p>Its jobs and its workers stay whatever you choose, and you can change the settings at any time.</p>
+    <p>Converting it to a managed queue keeps its jobs and workers. You can change the settings at any time.</p>
     <ul class="choices">
-      <li><${Act} kind="first" does=${() => make({})}>Give it retries<//>
-        <span>A job that a worker releases, or does not finish in time, waits longer after each failure. After ${several(4, 'failure')} it is buried.</span></li>
-      <li><${Act} does=${() => make({ max_retries: null, retry_delay_s: 0 })}>Only count<//>
-        <span>Jobs come and go as in beanstalkd. The tube gets a history, and this page can send to it.</span></li>
+      <li><${Act} kind="first" does=${() => make({})}>Convert with retries<//>
+        <span>Released and timed-out jobs are retried with exponential backoff. After ${several(4, 'failure')}, a job is buried.</span></li>
+      <li><${Act} does=${() => make({ max_retries: null, retry_delay_s: 0 })}>Convert for statistics only<//>
+        <span>Jobs behave as in beanstalkd. The tube records history and accepts messages over HTTP.</span></li>
     </ul>
     <${Fault} problem=${problem} />
   </section>`;
@@ -115,7 +115,7 @@ function Managed({ name, version, settings, again }) {
         setForm(fresh);
       }
       setProblem(undefined);
-      say(`${several(changed.length, 'setting')} of ${name} changed`);
+      say(`Updated ${several(changed.length, 'setting')} of ${name}`);
     } catch (error) {
       setProblem(problemOf(error));
     }
@@ -126,7 +126,7 @@ function Managed({ name, version, settings, again }) {
     try {
       await ask('PUT', at`/queues/${other}`, { json: {}, headers: { 'if-none-match': '*' } });
       setProblem(undefined);
-      say(`${other} is there: now save the settings`);
+      say(`Created ${other}. Now save the settings.`);
     } catch (error) {
       setProblem(problemOf(error));
     }
@@ -145,60 +145,60 @@ function Managed({ name, version, settings, again }) {
     </label>`;
   return html`<form class="settings" onSubmit=${save}>
     <fieldset>
-      <legend>When a message fails</legend>
+      <legend>Retries</legend>
       <div class="fields">
-        ${number('max_retries', 'Failures forgiven', 'Empty: all of them.', 0)}
-        ${number('retry_delay_s', 'First wait, in seconds', waits(form), 0, true)}
-        ${number('retry_delay_max_s', 'Longest wait, in seconds', span(Number(form.retry_delay_max_s)), 0, true)}
-        <${Field} label="Then it goes to the queue" hint="Its dead-letter queue. Empty: none.">
+        ${number('max_retries', 'Maximum retries', 'Leave empty for unlimited.', 0)}
+        ${number('retry_delay_s', 'Initial backoff, in seconds', waits(form), 0, true)}
+        ${number('retry_delay_max_s', 'Maximum backoff, in seconds', span(Number(form.retry_delay_max_s)), 0, true)}
+        <${Field} label="Dead-letter queue" hint="Receives messages that exhaust their retries. Optional.">
           <input name="dead_letter_queue" class=${mark('dead_letter_queue')} maxlength="200" value=${text('dead_letter_queue')}
             onInput=${(/** @type {any} */ event) => set('dead_letter_queue', event.target.value.trim())} />
         <//>
-        <${Field} label="Without such a queue it is">
+        <${Field} label="Otherwise, exhausted messages are">
           <select name="exhausted" class=${mark('exhausted')} value=${text('exhausted')}
             onChange=${(/** @type {any} */ event) => set('exhausted', event.target.value)}>
             <option value="bury">buried, and can be retried</option>
-            <option value="drop">dropped for ever</option>
+            <option value="drop">dropped permanently</option>
           </select>
         <//>
       </div>
     </fieldset>
     <fieldset>
-      <legend>Workers</legend>
+      <legend>Delivery</legend>
       <div class="fields">
-        ${number('processing_timeout_s', 'Time for a message, in seconds', 'Unless the worker asks for another. Jobs of beanstalkd clients keep their own.', 1, true)}
-        ${number('concurrency', 'Most messages in flight')}
-        ${number('rate.starts', 'Most messages that start')}
-        ${number('rate.per_s', 'in so many seconds')}
-        ${number('rate.burst', 'and at once after a rest')}
+        ${number('processing_timeout_s', 'Visibility timeout, in seconds', 'A worker can override it. beanstalkd jobs use their own TTR.', 1, true)}
+        ${number('concurrency', 'Maximum messages in flight')}
+        ${number('rate.starts', 'Rate limit, in deliveries')}
+        ${number('rate.per_s', 'Rate period, in seconds')}
+        ${number('rate.burst', 'Burst size')}
       </div>
     </fieldset>
     <fieldset>
-      <legend>Messages with the same key</legend>
-      <div class="fields">${number('per_key.concurrency', 'Most of them in flight')}</div>
-      ${tick('per_key.ordered', 'One at a time, in the order in which they were sent')}
-      ${tick('per_key.fair', 'Keys take turns, however many messages each has')}
+      <legend>Keys</legend>
+      <div class="fields">${number('per_key.concurrency', 'Maximum in flight per key')}</div>
+      ${tick('per_key.ordered', 'FIFO: deliver each key’s messages one at a time, in order')}
+      ${tick('per_key.fair', 'Fair: serve keys round-robin, regardless of backlog')}
     </fieldset>
     <fieldset>
-      <legend>Room</legend>
+      <legend>Limits</legend>
       <div class="fields">
-        ${number('max_messages', 'Most messages')}
-        ${number('max_bytes', 'Most bytes of all bodies')}
-        ${number('retention_s', 'Dropped after so many seconds', form.retention_s ? `After ${span(Number(form.retention_s))} of waiting, for ever.` : 'Empty: never.')}
-        ${number('ops_per_day', 'Most operations a day', 'Sent, delivered and settled messages; beyond them nothing can be sent.')}
+        ${number('max_messages', 'Maximum messages')}
+        ${number('max_bytes', 'Maximum total body size, in bytes')}
+        ${number('retention_s', 'Retention, in seconds', form.retention_s ? `Messages are discarded after waiting ${span(Number(form.retention_s))}.` : 'Leave empty for unlimited.')}
+        ${number('ops_per_day', 'Maximum operations per day', 'Counts sends, deliveries and settlements. Exceeding it blocks only sends.')}
       </div>
-      ${tick('closed', 'Take no messages')}
+      ${tick('closed', 'Closed: reject new messages')}
     </fieldset>
-    ${isStale && changed.length > 0 && html`<p class="fault" role="alert">Somebody else has changed the settings meanwhile.
-      <button type="button" onClick=${start}>Show them, and drop mine</button></p>`}
+    ${isStale && changed.length > 0 && html`<p class="fault" role="alert">The settings have changed since you loaded them.
+      <button type="button" onClick=${start}>Reload and discard my changes</button></p>`}
     <${Fault} problem=${problem} />
-    ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${Act} does=${makeQueue}>Make the queue ${text('dead_letter_queue')}<//>`}
+    ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${Act} does=${makeQueue}>Create queue ${text('dead_letter_queue')}<//>`}
     <div class="buttons bar">
       ${changed.length > 0 && html`<button type="button" onClick=${start}>Undo</button>`}
       <${Save} count=${changed.length} />
     </div>
   </form>
-  ${loss && html`<${Dialog} title=${`Discard messages of ${name}?`} close=${() => setLoss('')}>
+  ${loss && html`<${Dialog} title=${`Discard messages in ${name}?`} close=${() => setLoss('')}>
     <p>${loss} <strong>This cannot be undone.</strong></p>
     <div class="buttons">
       <button type="button" autofocus onClick=${() => setLoss('')}>Cancel</button>
@@ -226,13 +226,13 @@ async function retentionWarning(name, seconds) {
 }
 
 /** @param {{count: number}} props */
-const Save = ({ count }) => html`<button class="first" disabled=${count === 0}>${count ? `Save ${several(count, 'change')}` : 'Nothing changed'}</button>`;
+const Save = ({ count }) => html`<button class="first" disabled=${count === 0}>${count ? `Save ${several(count, 'change')}` : 'No changes'}</button>`;
 
 /** The first waits, as they will be. @param {Form} form */
 function waits(form) {
   const [first, longest] = [Number(form.retry_delay_s), Number(form.retry_delay_max_s)];
   const retries = form.max_retries === '' ? Infinity : Number(form.max_retries);
-  if (retries === 0) return 'It is never tried again.';
+  if (retries === 0) return 'Failed messages are not retried.';
   const some = Array.from({ length: Math.min(retries, 4) }, (_, i) => span(Math.min(first * 2 ** i, longest)));
   return `Doubles each time: about ${some.join(', ')}${retries > 4 ? ' …' : ''}`;
 }
