@@ -4,6 +4,7 @@ mod adf;
 mod apply;
 mod cli;
 mod dashboard;
+mod examples;
 mod groups;
 mod leases;
 mod managed;
