@@ -9,15 +9,28 @@ use serde::{
 use serde_path_to_error::Segment;
 use trellis_types::{JobId, TubeName};
 
-use crate::error::{Code, Problem};
+use crate::{
+    error::{Code, Problem},
+    lenient::Object,
+};
 
-/// Parses a request body or frame. The error names the invalid field.
+/// Parses the object in a request body or frame. The error names the invalid field.
 pub fn parse_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(json).map_err(|error| {
-        // Tracking the path allocates for each key, so only invalid requests pay for it.
-        match serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    let parsed = serde_json::from_slice(json).map(|Object(object)| object);
+    parsed.map_err(|error| {
+        if matches!(
             json,
-        )) {
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, b'{', ..] | [b'{', 0, ..]
+        ) {
+            return Problem::new(
+                Code::Malformed,
+                "the request is encoded as UTF-16; JSON must be UTF-8",
+            );
+        }
+        // Tracking the path allocates for each key, so only invalid requests pay for it.
+        let mut tracked = serde_json::Deserializer::from_slice(json);
+        match serde_path_to_error::deserialize::<_, Object<T>>(&mut tracked) {
             Err(error) => invalid_field(&error),
             Ok(_) => Problem::new(Code::Malformed, error.to_string()),
         }
@@ -28,6 +41,7 @@ pub fn parse_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
 /// for a single message and a batch.
 pub(crate) fn invalid_field(error: &serde_path_to_error::Error<impl fmt::Display>) -> Problem {
     let message = error.inner().to_string();
+    // Released clients get only the field's own name for these two.
     if (message.starts_with("unknown field") || message.starts_with("missing field"))
         && let Some(field) = message.split('`').nth(1)
     {
@@ -66,7 +80,7 @@ impl LeaseId {
                 attempt: attempt.parse().ok().filter(|attempt| *attempt > 0)?,
             })
         });
-        let detail = format!("{text:?} is no lease_id, such as \"41.1\"");
+        let detail = format!("invalid lease_id {text:?}; expected a value such as \"41.1\"");
         // Results are keyed by this text, so each lease must have only one spelling.
         let canonical = parsed.filter(|lease| lease.to_string() == text);
         canonical.ok_or_else(|| Problem::malformed(field, detail))
@@ -87,7 +101,12 @@ pub fn message_id(job: JobId) -> String {
 /// Parses a message ID, with or without its `msg_` prefix.
 pub fn parse_id(field: &str, id: &str) -> Result<JobId, Problem> {
     let number = id.strip_prefix("msg_").unwrap_or(id);
-    let malformed = || Problem::malformed(field, format!("{id:?} is no id, such as \"msg_41\""));
+    let malformed = || {
+        Problem::malformed(
+            field,
+            format!("invalid message ID {id:?}; expected a value such as \"msg_41\""),
+        )
+    };
     number.parse().map(JobId).map_err(|_| malformed())
 }
 
@@ -106,7 +125,7 @@ pub fn within<N: PartialOrd + std::fmt::Display>(
         return Ok(value);
     }
     let (min, max) = allowed.into_inner();
-    let detail = format!("{field} is {value}; allowed is a whole number from {min} to {max}");
+    let detail = format!("{field} must be an integer from {min} to {max}, but is {value}");
     Err(Problem::malformed(field, detail))
 }
 
@@ -120,10 +139,7 @@ pub fn check_length(
         return Ok(());
     }
     let (min, max) = allowed.into_inner();
-    let detail = format!(
-        "{field} has {} bytes; allowed are {min} to {max}",
-        text.len()
-    );
+    let detail = format!("{field} has {} bytes; expected {min} to {max}", text.len());
     Err(Problem::malformed(field, detail))
 }
 
@@ -141,6 +157,13 @@ pub(crate) fn integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
     Integer::deserialize(value).map(|Integer(number)| Some(number))
 }
 
+/// As [`integer`], where `null` means that the field is omitted.
+pub(crate) fn optional_integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
+    value: D,
+) -> Result<Option<N>, D::Error> {
+    nullable_integer(value).map(Option::flatten)
+}
+
 /// As [`integer`], where `null` means unlimited.
 pub(crate) fn nullable_integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
     value: D,
@@ -154,7 +177,7 @@ struct Integer<N>(N);
 impl<'de, N: TryFrom<u64>> Deserialize<'de> for Integer<N> {
     fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
         let invalid = |number: &dyn std::fmt::Display| {
-            D::Error::custom(format!("{number} is no whole number that is allowed here"))
+            D::Error::custom(format!("{number} is not an integer in the allowed range"))
         };
         let number = serde_json::Number::deserialize(value)?;
         // From 2^53, a float does not identify a single integer.

@@ -184,10 +184,12 @@ impl Settings {
         for text in &config.join {
             host_port("join", text)?;
         }
-        if !initial_members.is_empty()
-            && config.join.is_empty()
-            && !initial_members.contains_key(&name)
-        {
+        let mut join = config.join.clone();
+        // Lets all nodes share one configuration, including those that are added later.
+        if config.rejoin && join.is_empty() && !initial_members.contains_key(&name) {
+            join = std::mem::take(&mut initial_members).into_values().collect();
+        }
+        if !initial_members.is_empty() && join.is_empty() && !initial_members.contains_key(&name) {
             let names: Vec<&str> = initial_members.keys().map(String::as_str).collect();
             return Err(Mistake::new(
                 "name",
@@ -207,10 +209,10 @@ impl Settings {
             .iter()
             .filter(|(member, _)| **member != name)
             .map(|(_, address)| address)
-            .chain(&config.join);
+            .chain(&join);
         reachable(&peer_address, others.clone())?;
         doubts.extend(listens_to(peer_listen, &peer_address, others).err());
-        if initial_members.is_empty() && config.join.is_empty() {
+        if initial_members.is_empty() && join.is_empty() {
             initial_members.insert(name.clone(), peer_address.clone());
         }
 
@@ -280,6 +282,10 @@ impl Settings {
             1_000_000,
         )?;
 
+        let memory_bytes_max = match config.memory_bytes_max {
+            0 => memory::available().unwrap_or(MEMORY_BYTES_UNKNOWN),
+            said => within("memory_bytes_max", said, MEMORY_BYTES_MIN, i64::MAX as u64)?,
+        };
         Ok(Self {
             name,
             data_dir: config.data_dir.clone(),
@@ -290,16 +296,13 @@ impl Settings {
             protection,
             api,
             adf,
-            push: outgoing::check(config)?,
+            push: outgoing::check(config, memory_bytes_max)?,
             initial_members,
-            join: config.join.clone(),
+            join,
             rejoin: config.rejoin,
             body_bytes_max,
             connections_max: connections as usize,
-            memory_bytes_max: match config.memory_bytes_max {
-                0 => memory::available().unwrap_or(MEMORY_BYTES_UNKNOWN),
-                said => within("memory_bytes_max", said, MEMORY_BYTES_MIN, i64::MAX as u64)?,
-            },
+            memory_bytes_max,
             reads_local,
             node_lease: Duration::from_millis(lease),
             commit_timeout: Duration::from_millis(within(

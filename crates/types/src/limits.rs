@@ -132,6 +132,10 @@ pub const ROUTING_RULES_MAX: usize = 1_000;
 /// Jobs in the whole cluster: what a 64 GiB node holds as headers (about 200 bytes each).
 pub const JOBS_MAX_DEFAULT: u64 = 200_000_000;
 
+/// The memory budget of one job, whose body is on disk: about 200 bytes, plus its share of a tube (550 bytes for seven
+/// jobs). The job limit times this is the limit of all replicated state. A constant of the feature level.
+pub const JOB_MEMORY_BYTES: u64 = 320;
+
 /// Body bytes in the whole cluster: 1 TiB.
 pub const JOB_BYTES_MAX_DEFAULT: u64 = 1 << 40;
 
@@ -189,9 +193,12 @@ pub const CONNECTION_READ_AHEAD_BYTES: usize = 64 * 1024;
 /// Client connections of one node.
 pub const CONNECTIONS_MAX_DEFAULT: usize = 20_000;
 
-/// Requests of one node's HTTP API that are under way at the same time, those that wait for messages
-/// included.
-pub const GUESTS_MAX: usize = 10_000;
+/// Sessions of one node's HTTP requests, workers and webhooks. A backstop: the frontends limit those that wait well below
+/// it, so that short requests always find room.
+pub const GUESTS_MAX: usize = 80_000;
+
+/// Connections of one HTTP port, and the long polls and subscriptions of one client at one node.
+pub const API_CONNECTIONS_MAX: usize = 10_000;
 
 /// Bytes of replies in memory for slow readers of one node, before the one whose client has taken
 /// nothing for longest is closed; bodies on disk wait there.
@@ -229,3 +236,6 @@ pub const WATCHED_FILE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Networks in one allow-list: each connection is compared with all of them.
 pub const ALLOW_LIST_MAX: usize = 1_000;
+
+/// Log entries that a voter may lag and still count as caught up. It acknowledges new entries only after these.
+pub const CAUGHT_UP_ENTRIES_MAX: u64 = 5_000;

@@ -35,7 +35,7 @@ impl Client {
     }
 
     /// A read timeout detects a failed machine, whose connections stay open.
-    pub(super) fn with_read_timeout(
+    pub(crate) fn with_read_timeout(
         address: &str,
         credentials: &Credentials,
         read_timeout: Option<Duration>,
@@ -119,7 +119,7 @@ impl Client {
         let url = &self.url;
         Failure::new(
             Exit::Unreachable,
-            format!("no answer from {url} ({error}); is that a node's {port}?"),
+            format!("no response from {url} ({error}); check that this is a node's {port}"),
         )
     }
 }

@@ -7,8 +7,10 @@ use axum::{
 };
 use prometheus_client::{
     encoding::text::{encode_eof, encode_registry},
+    metrics::{counter::Counter, family::Family},
     registry::Registry,
 };
+use trellis_service::Overload;
 
 use super::view::View;
 
@@ -18,6 +20,17 @@ pub(crate) async fn metrics(State(view): State<View>) -> Response {
     if let Some(metrics) = (view.metrics)() {
         gathered.register_collector(Box::new(metrics));
     }
+    let refusals = Family::<[(&str, &str); 1], Counter>::default();
+    for kind in Overload::ALL {
+        refusals
+            .get_or_create(&[("reason", kind.name())])
+            .inc_by(kind.count());
+    }
+    gathered.register(
+        "api_overloads",
+        "HTTP requests refused for lack of capacity",
+        refusals,
+    );
     // Several registries share one end marker.
     let written = view
         .registry
@@ -26,7 +39,7 @@ pub(crate) async fn metrics(State(view): State<View>) -> Response {
         .and_then(|()| encode_registry(&mut text, &gathered))
         .and_then(|()| encode_eof(&mut text));
     if let Err(error) = written {
-        tracing::error!(%error, "metrics could not be written");
+        tracing::error!(%error, "cannot encode metrics");
     }
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     ([(header::CONTENT_TYPE, kind)], text).into_response()

@@ -159,14 +159,20 @@ pub(super) fn why_refused(
     bounds: Bounds,
 ) -> Option<String> {
     if !server.puts_refused {
+        let consensus = state.consensus.get();
+        if consensus.is_some_and(|it| it.with_machine(trellis_queue::Machine::is_memory_full)) {
+            return Some(
+                "memory: jobs and managed queues use all that the smallest member has".to_owned(),
+            );
+        }
         // Before the start there is no bound and no job.
         return (bounds != Bounds::default()).then(|| bounds.reached_by(server))?;
     }
     let short = state.short_of_disk.lock();
     let names: Vec<&str> = short.values().map(String::as_str).collect();
     Some(match names.is_empty() {
-        true => "disk: a majority's is about to be short".to_owned(),
-        false => format!("disk: {} short of it", names.join(", ")),
+        true => "disk: a majority of nodes is about to run low on space".to_owned(),
+        false => format!("disk: low on space: {}", names.join(", ")),
     })
 }
 

@@ -85,6 +85,7 @@ pub(crate) async fn create(
     };
     let value = serde_json::to_vec(&stored).map_err(|_| Problem::unexpected())?;
     replace(cx.local, &id, 0, Some(value.into())).await?;
+    tracing::info!(id, name = stored.name, rights = ?stored.rights, by = ?cx.caller, "token created");
     Ok(MadeToken {
         id,
         token: token.secret,
@@ -101,7 +102,7 @@ pub(crate) async fn delete(
         let document = replica.machine.document(DocumentKind::Token, &name);
         document.map(|document| document.version)
     };
-    let missing = || Problem::new(Code::TokenNotFound, format!("there is no token {id:?}"));
+    let missing = || Problem::new(Code::TokenNotFound, format!("token {id:?} does not exist"));
     let version = cx
         .local
         .read_linearizable(read)
@@ -109,7 +110,7 @@ pub(crate) async fn delete(
         .ok_or_else(missing)?;
     match replace(cx.local, &id, version, None).await {
         Err(problem) if problem.code() == Code::Conflict => Err(missing()),
-        done => done,
+        done => done.inspect(|()| tracing::info!(id, by = ?cx.caller, "token revoked")),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
     error::command_problem,
     idempotency::lenient_request_id,
     local::LocalQueues,
-    queues::consumer::{check_exists, check_url, put_schedule_queue},
+    queues::consumer::{check_exists, check_url, mark_schedule_queue, put_schedule_queue},
     queues::settings::ATTEMPTS_MAX,
 };
 
@@ -32,7 +32,7 @@ pub(crate) async fn put(
         precondition,
         query,
         body,
-        ..
+        idempotency_key,
     } = request;
     let push = cx.local.push()?;
     let now = push.now();
@@ -43,17 +43,23 @@ pub(crate) async fn put(
         Err(problem) => return Err(problem),
     };
     let version = previous.as_ref().map_or(0, |(_, version)| *version);
-    if let Some((previous, _)) = previous {
-        schedule.replace(previous);
+    let previous = previous.map(|(previous, _)| previous);
+    if let Some(previous) = &previous {
+        schedule.replace(previous.clone());
     }
-    if schedule.next.is_none() {
-        return Err(Problem::new(Code::BadSchedule, "that moment is over").with_field("at"));
+    // A one-time schedule may have run before its request is retried.
+    let is_retry = idempotency_key.is_some()
+        && previous
+            .as_ref()
+            .is_some_and(|it| it.timing == schedule.timing);
+    if schedule.next.is_none() && !is_retry {
+        return Err(Problem::new(Code::BadSchedule, "the time is in the past").with_field("at"));
     }
     precondition.check(version)?;
     if query.dry_run {
         return Ok(Schedule {
             error: None,
-            ..render::schedule(cx.local, &name, &schedule, now)
+            ..respond(cx.local, &name, &body, &schedule, now)
         });
     }
     match &body.url {
@@ -62,17 +68,31 @@ pub(crate) async fn put(
             .await
             .map_err(|problem| problem.with_field("queue"))?,
     }
+    let bytes = schedule.to_bytes().len();
     if version == 0
         && let Some(refusal) = cx
             .local
-            .read_local(|replica| replica.machine.new_document_refusal())?
+            .read_local(|replica| replica.machine.new_document_refusal(&name, bytes))?
     {
         return Err(refusal.into());
     }
     push.begin().await.map_err(command_problem)?;
     let secret = match &body.url {
-        Some(url) => put_schedule_queue(cx, &queue, url, version == 0).await?,
-        None => None,
+        Some(url) => {
+            let prepared = put_schedule_queue(cx, &queue, url, previous.as_ref()).await?;
+            let was_pending = previous.as_ref().is_some_and(|it| it.pending_url.is_some());
+            schedule.pending_url = (prepared.has_other_url || was_pending).then(|| url.clone());
+            prepared.secret
+        }
+        None => {
+            if previous
+                .as_ref()
+                .is_some_and(|it| it.queue != schedule.queue)
+            {
+                mark_schedule_queue(cx.local, &own_queue(&name)?, previous.as_ref()).await?;
+            }
+            None
+        }
     };
     let save = |version, schedule: &StoredSchedule| {
         cx.local.replace_document(
@@ -83,21 +103,55 @@ pub(crate) async fn put(
         )
     };
     match save(version, &schedule).await {
-        // The schedule has just run. Its URL is changed already, so the rest must follow.
+        // The schedule may have just run. Failing here would lose a secret that was generated above.
         Err(problem) if problem.code() == Code::Conflict && body.url.is_some() && version != 0 => {
-            let (previous, version) = find(cx.local, &name).await?;
-            if previous.timing == schedule.timing {
-                schedule.next = previous.next;
+            let (current, version) = find(cx.local, &name).await?;
+            let has_only_run = previous.is_some_and(|mut previous| {
+                (previous.next, previous.last) = (current.next, current.last.clone());
+                previous.pending_url.clone_from(&current.pending_url);
+                previous == current
+            });
+            if !has_only_run {
+                precondition.check(version)?;
             }
-            schedule.last = previous.last;
+            if current.timing == schedule.timing {
+                schedule.next = current.next;
+            }
+            schedule.last = current.last;
+            // A concurrent request may have changed the URL.
+            schedule.pending_url.clone_from(&body.url);
             save(version, &schedule).await?;
         }
         saved => saved?,
     }
+    if schedule.pending_url.is_some() {
+        push.finish_url_change(&name)
+            .await
+            .map_err(command_problem)?;
+    }
     Ok(Schedule {
         secret,
-        ..render::schedule(cx.local, &name, &schedule, now)
+        ..respond(cx.local, &name, &body, &schedule, now)
     })
+}
+
+/// Renders a schedule, with a warning if `CRON_TZ=` has overridden the requested zone.
+fn respond(
+    local: &LocalQueues,
+    name: &str,
+    new: &NewSchedule,
+    schedule: &StoredSchedule,
+    now: i64,
+) -> Schedule {
+    let mut response = render::schedule(local, name, schedule, now);
+    if let (Some(cron), Some(asked), Some(used)) = (&new.cron, &new.zone, &response.zone)
+        && cron.contains("TZ=")
+        && !asked.trim().eq_ignore_ascii_case(used)
+    {
+        let warning = format!("the time zone {used} in the cron expression overrides {asked:?}");
+        response.warnings.push(warning);
+    }
+    response
 }
 
 /// Validates a schedule, and returns it with its queue.
@@ -112,37 +166,44 @@ fn parse(
             let zone = new.zone.as_deref().unwrap_or(default_zone);
             Timing::cron(cron, zone)
         }
-        (None, Some(at)) if new.zone.is_none() => Timing::at(at),
-        (None, Some(_)) => {
-            let detail = "`at` names its own zone, as in 2027-01-04T09:00:00+01:00";
-            return Err(Problem::contradiction("zone", detail));
-        }
+        (None, Some(at)) => match (Timing::at(at), &new.zone) {
+            (timing, None) => timing,
+            (Err(_), Some(zone)) => Timing::at_local(at, zone),
+            (Ok(_), Some(_)) => {
+                let detail = "`at` already has a UTC offset; remove either the offset or `zone`";
+                return Err(Problem::contradiction("zone", detail));
+            }
+        },
         _ => {
             return Err(Problem::contradiction(
                 "cron",
-                "either `cron` or `at` says when",
+                "specify exactly one of `cron` and `at`",
             ));
         }
     };
     let bad = |error: BadTiming| {
-        Problem::new(Code::BadSchedule, error.to_string()).with_field(match error {
-            BadTiming::Cron(..) | BadTiming::TooLong(_) | BadTiming::Never(_) => "cron",
-            BadTiming::Zone(_) => "zone",
-            BadTiming::At(_) => "at",
-        })
+        let problem = Problem::new(Code::BadSchedule, error.to_string());
+        match error {
+            BadTiming::Cron(..) | BadTiming::TooLong(_) | BadTiming::Never(_) => {
+                problem.with_field("cron")
+            }
+            BadTiming::Zone(_) => problem.with_field("zone"),
+            // Released clients take this code with the field `at` to mean that the time has passed.
+            BadTiming::At(_) => problem,
+        }
     };
     let timing = timing.map_err(bad)?;
     let queue = match (&new.queue, &new.url) {
         (Some(queue), None) => parse_queue("queue", queue)?,
         (None, Some(_)) => own_queue(name)?,
         _ => {
-            let detail = "either `queue` or `url` says who gets the messages";
+            let detail = "specify exactly one of `queue` and `url`";
             return Err(Problem::contradiction("queue", detail));
         }
     };
     let body = new.body.as_ref().map_or("null", |body| body.get());
     if body.len() > BODY_BYTES_MAX {
-        let detail = format!("the body of a schedule has at most {BODY_BYTES_MAX} bytes");
+        let detail = format!("the body of a schedule must not exceed {BODY_BYTES_MAX} bytes");
         return Err(Problem::new(Code::TooLarge, detail).with_field("body"));
     }
     let priority = new.priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT);
@@ -167,10 +228,11 @@ pub(crate) async fn delete(
         ..
     } = request;
     let (schedule, version) = find(cx.local, &name).await?;
+    let own = own_queue(&name)?;
+    mark_schedule_queue(cx.local, &own, Some(&schedule)).await?;
     cx.local
         .replace_document(DocumentKind::Schedule, &name, version, None)
         .await?;
-    let own = own_queue(&name)?;
     if schedule.queue == own.as_str() {
         let command = DropQueue {
             tube: own,
@@ -236,7 +298,15 @@ pub(crate) async fn run(
     let mut id = lenient_request_id(cx.raw, "run", &name);
     let mut attempts = 1;
     let sent = loop {
-        let (schedule, version) = find(cx.local, &name).await?;
+        let (mut schedule, mut version) = find(cx.local, &name).await?;
+        if schedule.pending_url.is_some() {
+            cx.local
+                .push()?
+                .finish_url_change(&name)
+                .await
+                .map_err(command_problem)?;
+            (schedule, version) = find(cx.local, &name).await?;
+        }
         match cx
             .local
             .push()?

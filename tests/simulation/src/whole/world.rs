@@ -47,7 +47,7 @@ pub(super) struct World {
 }
 
 /// Words that never stand in the reason why a process stops, whatever was done to its disk.
-const NEVER: [&str; 2] = ["panic", "a bug"];
+const NEVER: [&str; 2] = ["panic", "internal error"];
 
 impl World {
     pub(super) fn new(
@@ -98,6 +98,7 @@ impl World {
             initial,
             join,
             lease: self.lease,
+            jobs_max: trellis_types::limits::JOBS_MAX_DEFAULT,
             drift_ppm,
             wall_offset: Arc::new(AtomicI64::new(wall)),
             frozen: false,
