@@ -192,7 +192,7 @@ tell('a schedule is tried out before it is made, and then run, paused, changed a
   await button('New schedule').click();
   await page.getByLabel('Name').fill('report');
   await page.getByLabel('When').fill('0 9 * * MO');
-  await shows(/is no cron expression/);
+  await shows(/invalid cron expression/i);
   await page.getByLabel('When').fill('0 9 * * MON');
   await page.getByLabel('Time zone').fill('Asia/Tokyo');
   await page.locator('small', { hasText: /^On Monday at 09:00$/ }).waitFor();
@@ -265,7 +265,7 @@ tell('messages go to an address, signed with a secret that is shown once', async
     await button('Add webhook…').click();
     await page.getByRole('textbox', { name: /^URL/ }).fill('http://10.1.1.1/');
     await button('Save webhook').click();
-    await shows(/push_allow opens/);
+    await shows(/network.* push_allow/);
     await page.getByRole('textbox', { name: /^URL/ }).fill(`http://127.0.0.1:${port}/<b>in</b>`);
     await button('Save webhook').click();
     const secret = (await page.locator('.secret').textContent()) ?? '';
@@ -277,7 +277,7 @@ tell('messages go to an address, signed with a secret that is shown once', async
     assert.deepEqual([body, signature], ['{"order":17}', `v1,${own}`]);
     status = 410;
     await send('hooks', 1, () => ({ body: 2 }));
-    await shows(/the receiver answered 410 Gone/);
+    await shows(/the receiver responded with 410 Gone/);
     await link('Overview').click();
     await shows(/Delivery has stopped/);
     await link('Change consumer').click();
@@ -546,7 +546,7 @@ tell('a long queue is deleted in as many requests as it takes', async () => {
     asked.push(selection);
     const rest = asked.length < 12 ? `rest-${asked.length}` : first;
     if (asked.length < 13) {
-      const json = { status: 409, code: 'not_empty', title: 'The queue has messages', detail: 'some are left', selection: rest };
+      const json = { status: 409, code: 'not_empty', title: 'Queue is not empty', detail: 'some are left', selection: rest };
       return route.fulfill({ status: 409, contentType: 'application/problem+json', json });
     }
     return route.continue();

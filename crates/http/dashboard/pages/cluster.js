@@ -21,7 +21,8 @@ function parts(address) {
 export function elsewhere({ node, members: near, groups }) {
   const members = groups?.flatMap((group) => group.members) ?? near;
   const own = members.find((member) => member.name === node)?.address;
-  if (!own) return [];
+  // Behind a reverse proxy, the other nodes' URLs are unknown.
+  if (!own || location.pathname !== '/') return [];
   const here = parts(own);
   const port = Number(location.port || (location.protocol === 'https:' ? 443 : 80));
   return members
