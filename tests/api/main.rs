@@ -5,6 +5,7 @@ mod apply;
 mod cli;
 mod dashboard;
 mod dashboard_proxy;
+mod examples;
 mod groups;
 mod guards;
 mod leases;
