@@ -1,18 +1,20 @@
 //! Arguments that select a node.
 
+use std::time::Duration;
+
 use clap::Args;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    client::{Client, Credentials, Response},
-    exit::Failure,
+    client::{Client, Credentials, Response, addresses},
+    exit::{Exit, Failure},
     output::print,
 };
 
 /// The admin endpoint of a cluster.
 #[derive(Debug, Args)]
 pub struct AdminArgs {
-    /// Admin endpoint of any node.
+    /// Admin endpoint of any node. Separate several with commas for failover.
     #[arg(
         long,
         value_name = "URL",
@@ -21,7 +23,7 @@ pub struct AdminArgs {
     )]
     pub addr: String,
     #[command(flatten)]
-    credentials: Credentials,
+    pub(crate) credentials: Credentials,
 }
 
 /// The admin endpoint of a specific node.
@@ -42,7 +44,7 @@ pub struct NodeArgs {
 /// The API endpoint of a cluster.
 #[derive(Debug, Args)]
 pub struct ApiArgs {
-    /// HTTP API endpoint of any node, as HOST:PORT or a URL.
+    /// HTTP API endpoint of any node, as HOST:PORT or a URL. Separate several with commas for failover.
     #[arg(
         long,
         value_name = "URL",
@@ -74,11 +76,20 @@ impl AdminArgs {
 impl NodeArgs {
     /// Creates a client for the node.
     pub fn connect(&self) -> Result<Client, Failure> {
+        if addresses(&self.addr).count() > 1 {
+            let reason = "this command acts on one specific node: pass only its address in --addr";
+            return Err(Failure::new(Exit::Usage, reason));
+        }
         Client::new(&self.addr, &self.credentials)
     }
 }
 
 impl ApiArgs {
+    /// Creates a client that gives up on a node that sends nothing for `timeout`.
+    pub(crate) fn connect_with_timeout(&self, timeout: Duration) -> Result<Client, Failure> {
+        Client::with_read_timeout(&self.api, &self.credentials, Some(timeout))
+    }
+
     /// Creates a client for the node.
     pub fn connect(&self) -> Result<Client, Failure> {
         Client::new(&self.api, &self.credentials)

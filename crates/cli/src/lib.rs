@@ -3,6 +3,7 @@
 //! Doc comments on clap arguments are the `--help` texts.
 
 pub mod admin;
+pub mod aliases;
 pub mod args;
 pub mod client;
 pub mod confirm;
@@ -14,5 +15,6 @@ pub mod output;
 pub mod preflight;
 pub mod project;
 pub mod queues;
-mod units;
+pub mod tokens;
+pub mod units;
 pub mod worker;

@@ -25,6 +25,8 @@ pub struct Impact {
     discards_soon: u64,
     retention: u64,
     is_estimate: bool,
+    /// Whether the webhook already has exactly the proposed headers.
+    pub(crate) same_headers: bool,
 }
 
 impl Impact {
@@ -49,8 +51,11 @@ impl Impact {
 
 /// Parses a request body from user input, with the error that the server would return for it.
 pub(crate) fn parse_body<T: DeserializeOwned>(json: &str) -> Result<T, ClientError> {
-    serde_json::from_str(json)
-        .map_err(|error| Problem::new(Code::Malformed, error.to_string()).into())
+    serde_json::from_str(json).map_err(|error| {
+        // The user never saw the JSON to which the position refers.
+        let position = format!(" at line {} column {}", error.line(), error.column());
+        Problem::new(Code::Malformed, error.to_string().replace(&position, "")).into()
+    })
 }
 
 /// Parses settings and a consumer from a project file or a backup.
@@ -87,16 +92,14 @@ pub fn preview(
     let Preview {
         discards,
         discards_soon,
+        same_headers,
     } = match result {
         Err(_) if is_estimate => {
-            if change
-                .consumer
-                .as_ref()
-                .is_some_and(|it| it.outage_grace_s.is_some())
-            {
-                let detail =
-                    "the node runs an older release, which does not support outage_grace_s";
-                return Err(Problem::malformed("outage_grace_s", detail).into());
+            let consumer = json!(change.consumer);
+            let newer = ["outage_grace_s", "headers", "id_prefix"];
+            if let Some(field) = newer.into_iter().find(|it| consumer.get(it).is_some()) {
+                let detail = format!("the node runs an older release, which does not support {field}");
+                return Err(Problem::malformed(field, detail).into());
             }
             match retention {
                 Some(retention) => estimate(client, queue, retention)?,
@@ -115,6 +118,7 @@ pub fn preview(
         discards_soon,
         retention: retention.unwrap_or_default(),
         is_estimate,
+        same_headers,
     })
 }
 
@@ -138,6 +142,7 @@ fn estimate(client: &Client, queue: &str, retention: u64) -> Result<Preview, Cli
     Ok(Preview {
         discards,
         discards_soon,
+        same_headers: false,
     })
 }
 

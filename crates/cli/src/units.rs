@@ -1,66 +1,118 @@
-//! Parsers for durations, limits and rates.
+//! The parsers for durations, sizes and rates in flags, project files and settings.
 
+use std::{ops::RangeInclusive, time::Duration};
+
+use bytesize::ByteSize;
+use jiff::{Span, SpanRelativeTo};
 use trellis_api::settings::Rate;
 
 /// A value, or `None` for `unlimited`. The alias keeps clap from treating `Option<Option<T>>` as a flag with an optional value.
 pub(crate) type Limit<T> = Option<T>;
 
-const UNLIMITED: &str = "unlimited";
+pub(crate) const UNLIMITED: &str = "unlimited";
 
-/// `90`, `90s`, `5m`, `2h` or `7d`, in seconds.
+/// Parses `90s`, `1h30m` or `1w` as a whole number of `unit`s. A bare number is already in that unit.
+pub fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
+    if let Ok(number) = text.trim().parse() {
+        return Ok(number);
+    }
+    // Months and years have no fixed length, so the conversion refuses them.
+    let nanoseconds = text
+        .trim()
+        .parse::<Span>()
+        .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
+        .ok()
+        .and_then(|duration| u128::try_from(duration.as_nanos()).ok())
+        .ok_or_else(|| {
+            format!("invalid duration {text:?}; expected a value such as 90s, 5m, 1h30m or 7d")
+        })?;
+    if !nanoseconds.is_multiple_of(unit.as_nanos()) {
+        return Err(format!(
+            "invalid duration {text:?}; expected a multiple of {unit:?}"
+        ));
+    }
+    u64::try_from(nanoseconds / unit.as_nanos()).map_err(|_| too_long(text))
+}
+
+fn too_long(text: &str) -> String {
+    format!("the duration {text:?} is too long")
+}
+
+/// A duration in seconds.
 pub(crate) fn seconds(text: &str) -> Result<u32, String> {
-    let invalid =
-        || format!("invalid duration {text:?}; expected seconds or a value such as 5m, 2h or 7d");
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[digits.len()..] {
-        "" | "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        _ => return Err(invalid()),
-    };
-    let number: u32 = digits.parse().map_err(|_| invalid())?;
-    number.checked_mul(unit).ok_or_else(invalid)
+    u32::try_from(duration_in(Duration::from_secs(1), text)?).map_err(|_| too_long(text))
+}
+
+/// A parser for a flag whose duration must lie within `range`, in seconds.
+pub fn seconds_within<N: From<u32>>(
+    range: RangeInclusive<u32>,
+) -> impl Fn(&str) -> Result<N, String> + Clone {
+    move |text| match seconds(text)? {
+        seconds if range.contains(&seconds) => Ok(seconds.into()),
+        _ => Err(format!(
+            "expected {} to {} seconds",
+            range.start(),
+            range.end()
+        )),
+    }
+}
+
+/// Parses `1000`, `10MB` or `1.5GiB` as bytes.
+pub fn bytes(text: &str) -> Result<u64, String> {
+    let size = text.trim().parse::<ByteSize>();
+    size.map(|size| size.as_u64()).map_err(|_| {
+        format!("invalid size {text:?}; expected bytes or a value such as 500kB, 10MB or 10MiB")
+    })
+}
+
+fn or_unlimited<T>(
+    text: &str,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<Limit<T>, String> {
+    match text {
+        UNLIMITED => Ok(None),
+        _ => parse(text)
+            .map(Some)
+            .map_err(|invalid| format!("{invalid}, or {UNLIMITED}")),
+    }
 }
 
 /// An integer, or `unlimited`.
 pub(crate) fn limit(text: &str) -> Result<Limit<u64>, String> {
-    if text == UNLIMITED {
-        return Ok(None);
-    }
-    let number = text.parse().map(Some);
-    number.map_err(|_| format!("invalid number {text:?}; expected an integer or {UNLIMITED}"))
+    or_unlimited(text, |text| {
+        text.parse()
+            .map_err(|_| format!("invalid number {text:?}; expected an integer"))
+    })
+}
+
+/// A size, or `unlimited`.
+pub(crate) fn size(text: &str) -> Result<Limit<u64>, String> {
+    or_unlimited(text, bytes)
 }
 
 /// A duration, or `unlimited`.
 pub(crate) fn age(text: &str) -> Result<Limit<u32>, String> {
-    if text == UNLIMITED {
-        return Ok(None);
-    }
-    let time = seconds(text).map(Some);
-    time.map_err(|invalid| format!("{invalid}, or {UNLIMITED}"))
+    or_unlimited(text, seconds)
 }
 
-/// `10/s`, `500/1h` or `unlimited`.
+/// `10/s`, `100/min`, `500/2h` or `unlimited`.
 pub(crate) fn rate(text: &str) -> Result<Limit<Rate>, String> {
-    if text == UNLIMITED {
-        return Ok(None);
-    }
-    let parsed = text.split_once('/').and_then(|(starts, per)| {
-        let per = match per.starts_with(|c: char| c.is_ascii_alphabetic()) {
-            true => seconds(&format!("1{per}")),
-            false => seconds(per),
-        };
-        Some(Rate {
-            starts: starts.parse().ok()?,
-            per_s: per.ok()?,
-            burst: None,
+    or_unlimited(text, |text| {
+        let parsed = text.split_once('/').and_then(|(starts, per)| {
+            let per = match per.trim_start().starts_with(char::is_alphabetic) {
+                true => seconds(&format!("1{per}")),
+                false => seconds(per),
+            };
+            Some(Rate {
+                starts: starts.trim().parse().ok()?,
+                per_s: per.ok()?,
+                burst: None,
+            })
+        });
+        parsed.ok_or_else(|| {
+            format!("invalid rate {text:?}; expected a value such as 10/s, 100/min or 500/2h")
         })
-    });
-    let invalid = || {
-        format!("invalid rate {text:?}; expected a value such as 10/s or 500/1h, or {UNLIMITED}")
-    };
-    parsed.map(Some).ok_or_else(invalid)
+    })
 }
 
 #[cfg(test)]
@@ -76,12 +128,41 @@ mod tests {
             ("90", 90),
             ("90s", 90),
             ("5m", 300),
+            ("5min", 300),
+            ("5 minutes", 300),
+            ("1h30m", 5_400),
+            ("1.5h", 5_400),
             ("7d", 604_800),
+            ("1w", 604_800),
+            ("PT5M", 300),
         ] {
-            assert_eq!(seconds(text), Ok(time));
+            assert_eq!(seconds(text), Ok(time), "{text}");
         }
-        for invalid in ["", "s", "-1", "5 m", "1w", "1.5h", "99999999d", "é"] {
+        for invalid in [
+            "", "s", "-1", "-5m", "1.5", "500ms", "5M", "1mo", "1y", "99999d", "é",
+        ] {
             assert!(seconds(invalid).is_err(), "{invalid}");
+        }
+        let milliseconds = |text| duration_in(Duration::from_millis(1), text);
+        assert_eq!(["250", "1.5s"].map(milliseconds), [Ok(250), Ok(1_500)]);
+        let wait = seconds_within::<u64>(1..=60);
+        assert!(wait("1m") == Ok(60) && wait("61").is_err() && wait("0").is_err());
+    }
+
+    #[test]
+    fn sizes_have_decimal_or_binary_units() {
+        for (text, count) in [
+            ("1000", 1_000),
+            ("10MB", 10_000_000),
+            ("10 mb", 10_000_000),
+            ("10MiB", 10 << 20),
+            ("256Mi", 256 << 20),
+            ("1.5GiB", 3 << 29),
+        ] {
+            assert_eq!(bytes(text), Ok(count), "{text}");
+        }
+        for invalid in ["", "MB", "-1", "1.000", "1,5GB", "10 apples"] {
+            assert!(bytes(invalid).is_err(), "{invalid}");
         }
     }
 
@@ -89,17 +170,14 @@ mod tests {
     fn limits_and_rates_accept_unlimited() {
         assert_eq!(json!(limit("unlimited").expect("a limit")), Value::Null);
         assert_eq!(json!(age("7d").expect("an age")), json!(604_800));
-        assert_eq!(
-            json!(limit("5000000000").expect("a limit")),
-            json!(5_000_000_000_u64)
-        );
+        assert_eq!(limit("5000000000"), Ok(Some(5_000_000_000)));
         assert!(limit("7d").is_err() && limit("none").is_err() && age("none").is_err());
         let hourly = json!({ "starts": 500, "per_s": 3_600 });
-        for text in ["500/h", "500/1h", "500/3600"] {
+        for text in ["500/h", "500/1h", "500/3600", "500 / hour", "500/60min"] {
             assert_eq!(json!(rate(text).expect("a rate")), hourly);
         }
         assert_eq!(json!(rate("unlimited").expect("a rate")), Value::Null);
-        for invalid in ["", "10", "10/", "/s", "10/week", "x/s"] {
+        for invalid in ["", "10", "10/", "/s", "10/month", "x/s"] {
             assert!(rate(invalid).is_err(), "{invalid}");
         }
     }

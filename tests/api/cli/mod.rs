@@ -2,8 +2,13 @@
 
 mod bodies;
 mod changes;
+mod commands;
+mod failover;
 mod import;
+mod project;
 mod proxy;
+mod spellings;
+mod worker;
 
 use std::{
     fs,
@@ -57,6 +62,15 @@ impl Outcome {
     }
 }
 
+/// A process that is killed when the test ends.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
 fn binary() -> PathBuf {
     trellis_binary().expect("the binary was built")
 }
@@ -101,13 +115,23 @@ impl Shell {
 
     fn start(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
         self.command(&binary(), input.as_ref())
-            .args(line.split(' '))
+            .args(match line.contains(" '") {
+                true => shlex::split(line).expect("balanced quotes"),
+                false => line.split(' ').map(str::to_owned).collect(),
+            })
             .spawn()
             .expect("it starts")
     }
 
     fn run(&self, line: &str, input: impl AsRef<[u8]>) -> Outcome {
         Outcome::of(self.start(line, input))
+    }
+
+    /// Starts a line that is split as a shell would. Its standard input is a pipe.
+    fn spawn(&self, line: &str) -> Running {
+        let mut command = self.command(&binary(), b"");
+        command.args(shlex::split(line).expect("balanced quotes"));
+        Running(command.stdin(Stdio::piped()).spawn().expect("it starts"))
     }
 
     #[track_caller]

@@ -11,6 +11,7 @@ use crate::{args::AdminArgs, exit::Failure, output::print};
 #[expect(missing_docs, reason = "flattened arguments have no help text")]
 pub enum GroupCommand {
     /// List the groups and the tubes that they own.
+    #[command(alias = "ls")]
     List {
         #[command(flatten)]
         admin: AdminArgs,
@@ -30,6 +31,7 @@ pub enum GroupCommand {
     /// Remove an empty group.
     ///
     /// The group must own no tubes and have no jobs. Its number is never reused.
+    #[command(aliases = ["rm", "delete"])]
     Remove {
         /// Group number.
         group: u16,

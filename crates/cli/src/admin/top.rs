@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::status::{member_table, readiness};
 use crate::{
     args::AdminArgs,
+    client::Client,
     exit::Failure,
     output::{
         print,
@@ -68,9 +69,10 @@ pub fn top(admin: &AdminArgs, every: u64) -> Result<(), Failure> {
     }
 }
 
-/// Prints up to 100 tubes.
+/// Prints up to 100 tubes. The admin port and the API serve the same list.
 pub fn tubes(
     admin: &AdminArgs,
+    api: Option<&str>,
     sort: TubeOrder,
     prefix: &str,
     as_json: bool,
@@ -83,7 +85,8 @@ pub fn tubes(
     // No other character of a valid tube name needs escaping.
     let prefix = prefix.replace('+', "%2B").replace(';', "%3B");
     let path = format!("/v1/queues?sort={order}&prefix={prefix}");
-    let page = admin.connect()?.get(&path)?.into_result()?;
+    let client = Client::new(api.unwrap_or(&admin.addr), &admin.credentials)?;
+    let page = client.get(&path)?.into_result()?;
     if as_json {
         print(&format!("{page:#}\n"));
     } else {

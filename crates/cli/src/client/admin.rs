@@ -4,9 +4,9 @@ use std::io::Read;
 
 use serde_json::Value;
 use trellis_api::RawRequest;
-use ureq::http::{Method, StatusCode};
+use ureq::http::Method;
 
-use super::transport::{Client, read_text};
+use super::transport::{Client, NoResponse, Port, Reply};
 use crate::exit::{Exit, Failure};
 
 /// A response of the admin port.
@@ -40,12 +40,21 @@ impl Client {
 
     /// Streams a response of any length from the admin port.
     pub fn stream(&self, path: &str) -> Result<impl Read + use<>, Failure> {
-        match self.download(path) {
-            Ok(response) if response.status().is_success() => {
-                Ok(response.into_body().into_reader())
+        self.find_responding_node(Port::Admin);
+        let mut errors = Vec::new();
+        for (_, url) in self.nodes.in_turn() {
+            let reply = match self.download(url, path) {
+                Ok(response) if response.status().is_success() => {
+                    return Ok(response.into_body().into_reader());
+                }
+                result => result.and_then(|response| Reply::read(url, response)),
+            };
+            match reply {
+                Ok(reply) => return Err(AdminResponse::from(reply).failure()),
+                Err(error) => errors.push(NoResponse::new(url, Port::Admin, error).message),
             }
-            result => Err(self.admin_response(result.and_then(read_text))?.failure()),
         }
+        Err(Failure::new(Exit::Unreachable, errors.join("; ")))
     }
 
     fn admin_request(
@@ -54,23 +63,21 @@ impl Client {
         path: &str,
         body: String,
     ) -> Result<AdminResponse, Failure> {
-        self.admin_response(self.send(&RawRequest {
+        let request = RawRequest {
             method,
             body: body.into(),
             ..RawRequest::get(path)
-        }))
+        };
+        Ok(self.send(Port::Admin, &request)?.into())
     }
+}
 
-    fn admin_response(
-        &self,
-        result: Result<(StatusCode, String), ureq::Error>,
-    ) -> Result<AdminResponse, Failure> {
-        let (status, text) =
-            result.map_err(|error| self.unreachable("admin port (--addr)", &error))?;
-        Ok(AdminResponse {
+impl From<Reply> for AdminResponse {
+    fn from(Reply { status, text, .. }: Reply) -> Self {
+        Self {
             status: status.as_u16(),
             body: serde_json::from_str(&text).unwrap_or(Value::String(text)),
-        })
+        }
     }
 }
 
@@ -84,7 +91,7 @@ impl AdminResponse {
     }
 
     fn failure(&self) -> Failure {
-        let message = match self.body["error"].as_str() {
+        let message = match self.body["error"].as_str().or(self.body["detail"].as_str()) {
             Some(error) => error.to_owned(),
             None => format!("the node responded with {}: {}", self.status, self.body),
         };

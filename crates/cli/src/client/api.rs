@@ -10,9 +10,9 @@ use trellis_api::{
     settings::{ChangedSettings, Settings},
 };
 use trellis_types::TubeName;
-use ureq::http::{self, HeaderValue, StatusCode};
+use ureq::http::HeaderValue;
 
-use super::{error::ClientError, transport::Client};
+use super::{error::ClientError, transport::{Client, Port}};
 use crate::{
     exit::{Exit, Failure},
     output::{print, unreachable_groups},
@@ -27,6 +27,11 @@ pub struct Response<T> {
 impl<T: DeserializeOwned> Response<T> {
     /// Parses the body.
     pub fn parse(&self) -> Result<T, Failure> {
+        self.parse_as()
+    }
+
+    /// Parses the body as another type, such as one that keeps unknown fields.
+    pub(crate) fn parse_as<U: DeserializeOwned>(&self) -> Result<U, Failure> {
         serde_json::from_str(&self.text).map_err(invalid_response)
     }
 
@@ -51,22 +56,19 @@ impl Client {
         request: &Request<O>,
         key: Option<&str>,
     ) -> Result<Response<O::Response>, ClientError> {
-        let send = || {
-            let mut raw = request.encode();
-            if let Some(key) = key {
-                let key = HeaderValue::from_str(key).map_err(http::Error::from)?;
-                raw.headers.insert(IDEMPOTENCY_KEY, key);
-            }
-            self.send(&raw)
-        };
-        let (status, text) =
-            send().map_err(|error| self.unreachable("API port (--api)", &error))?;
-        if !status.is_success() {
-            return Err(self.api_error(status, &text));
+        let mut raw = request.encode();
+        if let Some(key) = key {
+            let invalid = |_| Problem::malformed("Idempotency-Key", "invalid idempotency key");
+            let key = HeaderValue::from_str(key).map_err(invalid)?;
+            raw.headers.insert(IDEMPOTENCY_KEY, key);
         }
-        self.warn_if_partial(&text);
+        let reply = self.send(Port::Api, &raw)?;
+        if !reply.status.is_success() {
+            return Err(reply.into());
+        }
+        self.warn_if_partial(&reply.text);
         Ok(Response {
-            text,
+            text: reply.text,
             body: PhantomData,
         })
     }
@@ -92,22 +94,6 @@ impl Client {
     ) -> Result<Response<Queue>, ClientError> {
         let request = PutQueue::request(queue_name(name)?, settings);
         self.call(&request.with_precondition(Precondition::Version(0)))
-    }
-
-    fn api_error(&self, status: StatusCode, text: &str) -> ClientError {
-        if let Ok(problem) = serde_json::from_str::<Problem>(text) {
-            return problem.into();
-        }
-        let message = format!(
-            "{} responded with {status} and does not appear to be the Trellis HTTP API (--api)",
-            self.url
-        );
-        // A request forwarded to another group gets an empty 404 if that group's release lacks the route.
-        let lacks_route = status == StatusCode::NOT_FOUND && text.is_empty();
-        ClientError {
-            problem: lacks_route.then(|| Problem::new(Code::RouteNotFound, &message)),
-            failure: Failure::new(Exit::Failed, message),
-        }
     }
 
     fn warn_if_partial(&self, text: &str) {

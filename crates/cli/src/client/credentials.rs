@@ -37,7 +37,7 @@ pub(super) fn tls(ca: Option<&Path>) -> Result<TlsConfig, Failure> {
         );
         Failure::new(Exit::Usage, reason)
     };
-    let text = fs::read(path).map_err(|error| invalid(&error))?;
+    let text = trellis_tls::normalize_pem(&fs::read(path).map_err(|error| invalid(&error))?);
     let certificates = parse_pem(&text).filter_map(|item| match item {
         Ok(PemItem::Certificate(certificate)) => Some(Ok(certificate)),
         Ok(_) => None,

@@ -1,14 +1,19 @@
 //! Errors of API requests.
 
+use serde_json::Value;
 use trellis_api::{Code, Problem};
+use ureq::http::StatusCode;
 
+use super::transport::Reply;
 use crate::exit::{Exit, Failure};
 
 /// Why an API request failed.
 #[derive(Debug)]
 pub struct ClientError {
     /// `None` if there was no response, or one from something else, such as a proxy.
-    pub(super) problem: Option<Problem>,
+    problem: Option<Problem>,
+    /// Whether a proxy reported that it cannot reach a node at the moment.
+    is_proxy_error: bool,
     /// The error to report if the command cannot continue.
     pub failure: Failure,
 }
@@ -36,6 +41,7 @@ impl ClientError {
     /// Whether a retry may succeed, possibly on another node.
     pub fn is_transient(&self) -> bool {
         self.failure.exit == Exit::Unreachable
+            || self.is_proxy_error
             || self.is(Code::NotServing)
             || self.code().is_some_and(Code::is_unanswered)
     }
@@ -71,6 +77,31 @@ impl From<Problem> for ClientError {
         };
         Self {
             problem: Some(problem),
+            is_proxy_error: false,
+            failure: Failure::new(Exit::Failed, message),
+        }
+    }
+}
+
+impl From<Reply> for ClientError {
+    fn from(Reply { url, status, text }: Reply) -> Self {
+        if let Ok(problem) = serde_json::from_str::<Problem>(&text) {
+            return problem.into();
+        }
+        let is_proxy_error = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
+        let body: Value = serde_json::from_str(&text).unwrap_or_default();
+        let cause = match body["error"].as_str() {
+            // The format of the admin port, and of a TLS port that receives plain HTTP.
+            Some(error) => format!(": {} (--api)", error.replace(char::is_control, " ")),
+            None if is_proxy_error => ", probably from a proxy".to_owned(),
+            None => " and does not appear to be the Trellis HTTP API (--api)".to_owned(),
+        };
+        let message = format!("{url} responded with {status}{cause}");
+        // A request forwarded to another group gets an empty 404 if that group's release lacks the route.
+        let lacks_route = status == StatusCode::NOT_FOUND && text.is_empty();
+        Self {
+            problem: lacks_route.then(|| Problem::new(Code::RouteNotFound, &message)),
+            is_proxy_error,
             failure: Failure::new(Exit::Failed, message),
         }
     }
@@ -80,6 +111,7 @@ impl From<Failure> for ClientError {
     fn from(failure: Failure) -> Self {
         Self {
             problem: None,
+            is_proxy_error: false,
             failure,
         }
     }
@@ -94,6 +126,21 @@ impl From<ClientError> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn responses_from_outside_the_api_are_explained() {
+        let error = |status, text: &str| {
+            ClientError::from(Reply {
+                url: "http://node".to_owned(),
+                status: StatusCode::from_u16(status).expect("a status"),
+                text: text.to_owned(),
+            })
+        };
+        let proxy = error(502, "<h1>no backend</h1>");
+        assert!(proxy.is_transient() && proxy.is_uncertain());
+        let tls = error(400, r#"{"error": "use https://"}"#);
+        assert!(!tls.is_transient() && tls.failure.message.contains("use https://"));
+    }
 
     #[test]
     fn a_missing_queue_suggests_the_command_instead_of_the_route() {

@@ -1,107 +1,109 @@
-//! Failover between the API ports of several nodes.
+//! Failover between the nodes in a list of addresses.
 
 use std::{
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
-    thread,
-    time::{Duration, Instant},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    time::Duration,
 };
 
-use trellis_api::{Operation, Request};
+use trellis_api::{Code, IDEMPOTENCY_KEY, Problem, RawRequest};
+use ureq::http::{Method, StatusCode};
 
-use super::{api::Response, credentials::Credentials, error::ClientError, transport::Client};
+use super::transport::{Client, NoResponse, Port, Reply};
 use crate::exit::{Exit, Failure};
 
-/// How long a request is retried: longer than a failover and a restart take.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
-/// Longer than a worker's long poll, but short enough to settle on another node before the lease expires.
-const READ_TIMEOUT: Duration = Duration::from_secs(15);
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// How long a read waits for a node while another one is left to try.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Clients for several nodes, of which one is used until it fails.
-pub(crate) struct Failover {
-    clients: Vec<Client>,
+/// The URLs of a client, of which one is used until it fails. There is at least one.
+pub(super) struct Nodes {
+    urls: Vec<String>,
     current: AtomicUsize,
+    /// Whether the current node has responded since it became current.
+    is_responding: AtomicBool,
 }
 
-impl Failover {
-    /// `addresses` is a comma-separated list.
-    pub(crate) fn new(addresses: &str, credentials: &Credentials) -> Result<Self, Failure> {
-        let clients: Vec<_> = addresses
-            .split(',')
-            .map(str::trim)
-            .filter(|address| !address.is_empty())
-            .map(|address| Client::with_read_timeout(address, credentials, Some(READ_TIMEOUT)))
-            .collect::<Result<_, _>>()?;
-        if clients.is_empty() {
-            return Err(Failure::new(Exit::Usage, "--api requires an address"));
-        }
-        Ok(Self {
-            clients,
+impl Nodes {
+    pub(super) fn new(urls: Vec<String>) -> Self {
+        Self {
+            urls,
             current: AtomicUsize::new(0),
-        })
-    }
-
-    /// Tries the current node. After any error, the next request goes to another one.
-    pub(crate) fn call_once<O: Operation>(
-        &self,
-        request: &Request<O>,
-    ) -> Result<Response<O::Response>, ClientError> {
-        let (index, client) = self.current();
-        client.call(request).inspect_err(|_| self.advance(index))
-    }
-
-    /// Tries each node at most once.
-    pub(crate) fn call_any<O: Operation>(
-        &self,
-        request: &Request<O>,
-    ) -> Result<Response<O::Response>, ClientError> {
-        for _ in 1..self.clients.len() {
-            let (index, client) = self.current();
-            match client.call(request) {
-                Err(error) if error.is_transient() => self.advance(index),
-                result => return result,
-            }
-        }
-        self.current().1.call(request)
-    }
-
-    /// Retries transient errors with exponential backoff. Returns `None` if the retries are cancelled.
-    pub(crate) fn call_with_retries<O: Operation>(
-        &self,
-        request: &Request<O>,
-        key: Option<&str>,
-        is_cancelled: impl Fn() -> bool,
-    ) -> Result<Option<Response<O::Response>>, ClientError> {
-        let started = Instant::now();
-        let mut backoff = BACKOFF_MIN;
-        loop {
-            let (index, client) = self.current();
-            let error = match client.call_with_key(request, key) {
-                Err(error) if error.is_transient() => error,
-                result => return result.map(Some),
-            };
-            if is_cancelled() {
-                return Ok(None);
-            }
-            if started.elapsed() > RETRY_TIMEOUT {
-                return Err(error);
-            }
-            self.advance(index);
-            thread::sleep(backoff);
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            is_responding: AtomicBool::new(false),
         }
     }
 
-    fn current(&self) -> (usize, &Client) {
-        let index = self.current.load(Relaxed);
-        (index, &self.clients[index % self.clients.len()])
+    /// Each node with its index, starting with the current one.
+    pub(super) fn in_turn(&self) -> impl Iterator<Item = (usize, &str)> {
+        let urls = self.urls.iter().map(String::as_str).enumerate().cycle();
+        urls.skip(self.current.load(Relaxed)).take(self.urls.len())
     }
 
     /// Only the first thread that sees a node fail advances; if all did, they could cycle back to that node.
     fn advance(&self, failed: usize) {
-        let _ = self
-            .current
-            .compare_exchange(failed, failed.wrapping_add(1), Relaxed, Relaxed);
+        let next = (failed + 1) % self.urls.len();
+        let advanced = self.current.compare_exchange(failed, next, Relaxed, Relaxed);
+        if advanced.is_ok() {
+            self.is_responding.store(false, Relaxed);
+        }
     }
+}
+
+impl Client {
+    /// Tries each node at most once. A write that may have been applied is repeated only if it has an idempotency key.
+    pub(super) fn send(&self, port: Port, raw: &RawRequest) -> Result<Reply, Failure> {
+        let is_read = raw.method == Method::GET;
+        if !is_read {
+            self.find_responding_node(port);
+        }
+        let (mut uncertain, mut refusal, mut errors) = (None, None, Vec::new());
+        for (attempt, (index, url)) in self.nodes.in_turn().enumerate() {
+            let is_last = attempt + 1 == self.nodes.urls.len();
+            let result = self.exchange(url, raw, (!is_last).then_some(READ_TIMEOUT));
+            let result = result.map_err(|error| NoResponse::new(url, port, error));
+            let had_no_effect = match &result {
+                Ok(reply) if is_unavailable(reply.status) => is_read || was_refused(reply),
+                Ok(_) => {
+                    self.nodes.is_responding.store(true, Relaxed);
+                    return Ok(result?);
+                }
+                Err(error) => is_read || error.is_unsent,
+            };
+            self.nodes.advance(index);
+            match result {
+                Ok(reply) if had_no_effect => refusal = Some(Ok(reply)),
+                Err(error) if had_no_effect => errors.push(error.message),
+                _ if raw.headers.contains_key(IDEMPOTENCY_KEY) => {
+                    uncertain = Some(result.map_err(Failure::from));
+                }
+                _ => return Ok(result?),
+            }
+        }
+        // A later refusal must not hide that an earlier attempt may have been applied.
+        uncertain
+            .or(refusal)
+            .unwrap_or_else(|| Err(Failure::new(Exit::Unreachable, errors.join("; "))))
+    }
+
+    /// Skips unresponsive nodes with a read, because a write that gets no response cannot be repeated.
+    pub(super) fn find_responding_node(&self, port: Port) {
+        if self.nodes.urls.len() > 1 && !self.nodes.is_responding.load(Relaxed) {
+            let path = match port {
+                Port::Admin => "/readyz",
+                // Not a route: the 404 costs nothing and needs no permission.
+                Port::Api => "/v1/ping",
+            };
+            // If no node responds, the write itself reports why.
+            let _ = self.send(port, &RawRequest::get(path));
+        }
+    }
+}
+
+/// Whether another node may be able to serve the request.
+fn is_unavailable(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 502..=504)
+}
+
+/// Whether the node says that it did not execute the request.
+fn was_refused(reply: &Reply) -> bool {
+    serde_json::from_str::<Problem>(&reply.text)
+        .is_ok_and(|problem| matches!(problem.code(), Code::NotServing | Code::NoMajority))
 }

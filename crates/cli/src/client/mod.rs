@@ -12,5 +12,4 @@ pub use api::Response;
 pub(crate) use api::{invalid_response, queue_name};
 pub use credentials::Credentials;
 pub use error::ClientError;
-pub(crate) use failover::Failover;
-pub use transport::Client;
+pub use transport::{Client, addresses};

@@ -1,16 +1,19 @@
 //! Connections, timeouts and authentication.
 
-use std::{sync::Once, time::Duration};
+use std::{io::ErrorKind, sync::Once, time::Duration};
 
 use trellis_api::RawRequest;
 use trellis_types::limits;
 use ureq::{
-    Agent, Body,
+    Agent, Body, Timeout,
     http::{Method, Request, Response, StatusCode, header, request::Builder},
     tls::TlsConfig,
 };
 
-use super::credentials::{Credentials, tls, token};
+use super::{
+    credentials::{Credentials, tls, token},
+    failover::Nodes,
+};
 use crate::exit::{Exit, Failure};
 
 /// Long enough for a membership change, which waits for a learner to catch up.
@@ -19,55 +22,75 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Fits the largest body in base64.
 const RESPONSE_BYTES_MAX: u64 = 2 * limits::BODY_BYTES_MAX as u64;
 
-/// A client for one port of one node.
+/// A client for the same port of one or more nodes.
 pub struct Client {
-    pub(super) url: String,
+    pub(super) nodes: Nodes,
     agent: Agent,
     token: Option<String>,
     /// Limits the warning about unreachable groups to one per command.
     pub(super) warning: Once,
 }
 
+/// The port that a request is meant for.
+#[derive(Clone, Copy)]
+pub(super) enum Port {
+    Admin,
+    Api,
+}
+
+/// A complete HTTP response, and where it came from.
+pub(super) struct Reply {
+    pub(super) url: String,
+    pub(super) status: StatusCode,
+    pub(super) text: String,
+}
+
+/// The entries of a comma-separated list of addresses.
+pub fn addresses(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
 impl Client {
-    /// `address` is a URL or HOST:PORT. Fails if the credentials cannot be read.
-    pub fn new(address: &str, credentials: &Credentials) -> Result<Self, Failure> {
-        Self::with_read_timeout(address, credentials, None)
+    /// `list` has URLs or HOST:PORT pairs, separated by commas. Fails if the credentials cannot be read.
+    pub fn new(list: &str, credentials: &Credentials) -> Result<Self, Failure> {
+        Self::with_read_timeout(list, credentials, None)
     }
 
     /// A read timeout detects a failed machine, whose connections stay open.
-    pub(super) fn with_read_timeout(
-        address: &str,
+    pub(crate) fn with_read_timeout(
+        list: &str,
         credentials: &Credentials,
         read_timeout: Option<Duration>,
     ) -> Result<Self, Failure> {
+        if addresses(list).next().is_none() {
+            return Err(Failure::new(Exit::Usage, "the node address is empty"));
+        }
         let token = token(credentials)?;
-        let tls = match address.starts_with("https://") {
+        let tls = match addresses(list).any(|address| address.starts_with("https://")) {
             true => tls(credentials.ca.as_deref())?,
             false => TlsConfig::default(),
         };
         Ok(Self {
             token,
-            ..Self::build(address, REQUEST_TIMEOUT, read_timeout, tls)
+            ..Self::build(addresses(list), REQUEST_TIMEOUT, read_timeout, tls)
         })
     }
 
-    /// A client without a token, for probes.
+    /// A client for one node, without a token, for probes.
     pub fn anonymous(address: &str, timeout: Duration) -> Self {
-        Self::build(address, timeout, None, TlsConfig::default())
+        Self::build([address].into_iter(), timeout, None, TlsConfig::default())
     }
 
-    fn build(
-        address: &str,
+    fn build<'a>(
+        addresses: impl Iterator<Item = &'a str>,
         timeout: Duration,
         read_timeout: Option<Duration>,
         tls: TlsConfig,
     ) -> Self {
-        let address = address.trim_end_matches('/');
-        let scheme = if address.contains("://") {
-            ""
-        } else {
-            "http://"
-        };
+        let urls = addresses.map(|address| match address.trim_end_matches('/') {
+            url if url.contains("://") => url.to_owned(),
+            address => format!("http://{address}"),
+        });
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .tls_config(tls)
@@ -75,57 +98,103 @@ impl Client {
             .timeout_global(Some(timeout))
             .timeout_per_read(read_timeout);
         Self {
-            url: format!("{scheme}{address}"),
+            nodes: Nodes::new(urls.collect()),
             agent: config.build().into(),
             token: None,
             warning: Once::new(),
         }
     }
 
-    /// Sends a request and reads the whole response.
-    pub(super) fn send(&self, raw: &RawRequest) -> Result<(StatusCode, String), ureq::Error> {
-        let mut request = self.request(&raw.target).method(&raw.method);
+    /// Sends a request to one node and reads the whole response. `read_timeout` overrides the client's for a `GET`.
+    pub(super) fn exchange(
+        &self,
+        url: &str,
+        raw: &RawRequest,
+        read_timeout: Option<Duration>,
+    ) -> Result<Reply, ureq::Error> {
+        let mut request = self.request(url, &raw.target).method(&raw.method);
         for (name, value) in &raw.headers {
             request = request.header(name, value);
         }
-        read_text(match raw.method {
-            Method::GET | Method::DELETE => self.agent.run(request.body(())?)?,
+        let response = match raw.method {
+            Method::GET if read_timeout.is_some() => {
+                let request = self.agent.configure_request(request.body(())?);
+                self.agent.run(request.timeout_per_read(read_timeout).build())
+            }
+            Method::GET | Method::DELETE => self.agent.run(request.body(())?),
             _ => {
                 let request = request.header(header::CONTENT_TYPE, "application/json");
-                self.agent.run(request.body(&raw.body[..])?)?
+                self.agent.run(request.body(&raw.body[..])?)
             }
-        })
+        };
+        Reply::read(url, response?)
     }
 
     /// Starts a download of any length: the timeout applies to each read.
-    pub(super) fn download(&self, target: &str) -> Result<Response<Body>, ureq::Error> {
+    pub(super) fn download(&self, url: &str, target: &str) -> Result<Response<Body>, ureq::Error> {
         let request = self
             .agent
-            .configure_request(self.request(target).body(())?)
+            .configure_request(self.request(url, target).body(())?)
             .timeout_global(None)
             .timeout_per_read(Some(REQUEST_TIMEOUT));
         self.agent.run(request.build())
     }
 
-    fn request(&self, target: &str) -> Builder {
-        let request = Request::builder().uri(format!("{}{target}", self.url));
+    fn request(&self, url: &str, target: &str) -> Builder {
+        let request = Request::builder().uri(format!("{url}{target}"));
         match &self.token {
             Some(token) => request.header(header::AUTHORIZATION, format!("Bearer {token}")),
             None => request,
         }
     }
+}
 
-    pub(super) fn unreachable(&self, port: &str, error: &ureq::Error) -> Failure {
-        let url = &self.url;
-        Failure::new(
-            Exit::Unreachable,
-            format!("no response from {url} ({error}); check that this is a node's {port}"),
-        )
+impl Reply {
+    pub(super) fn read(url: &str, mut response: Response<Body>) -> Result<Self, ureq::Error> {
+        let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
+        Ok(Self {
+            text: body.lossy_utf8(true).read_to_string()?,
+            status: response.status(),
+            url: url.to_owned(),
+        })
     }
 }
 
-pub(super) fn read_text(mut response: Response<Body>) -> Result<(StatusCode, String), ureq::Error> {
-    let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX);
-    let text = body.lossy_utf8(true).read_to_string()?;
-    Ok((response.status(), text))
+/// Why a node sent no response.
+pub(super) struct NoResponse {
+    pub(super) message: String,
+    /// Whether the connection failed before any part of the request was sent.
+    pub(super) is_unsent: bool,
+}
+
+impl NoResponse {
+    pub(super) fn new(url: &str, port: Port, error: ureq::Error) -> Self {
+        let is_unsent = matches!(
+            error,
+            ureq::Error::HostNotFound
+                | ureq::Error::Timeout(Timeout::Resolve | Timeout::Connect)
+        );
+        let text = error.to_string();
+        let error = error.into_io();
+        if let Some(cause) = trellis_tls::handshake_failure(&error) {
+            return Self {
+                message: format!("cannot connect to {url}: {cause}"),
+                is_unsent: false,
+            };
+        }
+        let port = match port {
+            Port::Admin => "admin port (--addr)",
+            Port::Api => "API port (--api)",
+        };
+        Self {
+            message: format!("no response from {url} ({text}); check that this is a node's {port}"),
+            is_unsent: is_unsent || error.kind() == ErrorKind::ConnectionRefused,
+        }
+    }
+}
+
+impl From<NoResponse> for Failure {
+    fn from(error: NoResponse) -> Self {
+        Self::new(Exit::Unreachable, error.message)
+    }
 }

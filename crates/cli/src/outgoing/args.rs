@@ -27,10 +27,27 @@ pub enum WebhooksCommand {
         /// Use this signing secret (whsec_…) instead of generating one.
         #[arg(long, env = "TRELLIS_WEBHOOK_SECRET", hide_env_values = true)]
         secret: Option<String>,
+        /// Header to add to each request. Can be repeated, and replaces all custom headers. If omitted, they stay.
+        #[arg(long = "header", short = 'H', value_name = "NAME:VALUE")]
+        headers: Vec<String>,
+        /// Remove all custom headers.
+        #[arg(long, conflicts_with = "headers")]
+        no_headers: bool,
+        /// Prefix of the webhook-id header, for a receiver that deduplicates the webhooks of several clusters. If omitted,
+        /// the current prefix stays; '' removes it.
+        #[arg(long, value_name = "TEXT")]
+        id_prefix: Option<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// List webhooks with their URL and state.
+    #[command(alias = "ls")]
+    List {
         #[command(flatten)]
         common: CommonArgs,
     },
     /// Remove a queue's webhook, so that workers can pull its messages.
+    #[command(aliases = ["rm", "delete"])]
     Remove {
         /// Queue name.
         queue: String,
@@ -58,6 +75,7 @@ pub enum SchedulesCommand {
     /// Create a schedule and show its next run times.
     Create(CreateArgs),
     /// List schedules.
+    #[command(alias = "ls")]
     List {
         #[command(flatten)]
         common: CommonArgs,
@@ -90,6 +108,7 @@ pub enum SchedulesCommand {
     /// Delete a schedule.
     ///
     /// Messages that it has already sent are kept.
+    #[command(aliases = ["rm", "delete"])]
     Remove {
         /// Schedule name.
         name: String,
@@ -101,16 +120,20 @@ pub enum SchedulesCommand {
 /// Arguments of `trellis schedules create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// Schedule name.
-    pub name: String,
+    /// Schedule name. Without --cron and --at, this is the cron expression instead.
+    #[arg(value_name = "NAME", required_unless_present_any = ["cron", "at"])]
+    pub name_or_cron: Option<String>,
+    /// Schedule name, if the first argument is not the name. Default: derived from the schedule.
+    #[arg(long)]
+    pub name: Option<String>,
     /// Cron expression, such as '30 9 * * MON-FRI' (minute, hour, day of month, month, day of week), or @hourly,
     /// @daily, @weekly or @monthly.
-    #[arg(long, required_unless_present = "at", conflicts_with = "at")]
+    #[arg(long, conflicts_with = "at")]
     pub cron: Option<String>,
-    /// Time zone of --cron, such as Europe/Berlin. Default: the node's `schedule_zone`.
-    #[arg(long, requires = "cron")]
+    /// Time zone of --cron or --at, such as Europe/Berlin. Default for --cron: the node's `schedule_zone`.
+    #[arg(long, aliases = ["tz", "timezone"])]
     pub zone: Option<String>,
-    /// Run once at this time, such as 2027-01-04T09:00:00+01:00.
+    /// Run once at this time, such as 2027-01-04T09:00:00+01:00, or '2027-01-04 09:00' with --zone.
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
     /// Queue that receives the messages.

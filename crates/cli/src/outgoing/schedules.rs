@@ -1,12 +1,13 @@
 //! Cron and one-time schedules.
 
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use serde_json::{json, value::RawValue};
 use trellis_api::{
     Code, Operation, Precondition,
     routes::{
         DeleteSchedule, ListSchedules, PauseSchedule, PutSchedule, ResumeSchedule, RunSchedule,
     },
-    schedules::{self, NewSchedule, Schedule, ScheduleName},
+    schedules::{self, NewSchedule, Schedule, ScheduleName, own_queue},
 };
 
 use super::{
@@ -15,9 +16,9 @@ use super::{
 };
 use crate::{
     args::CommonArgs,
-    client::{Response, invalid_response},
+    client::{ClientError, Response, invalid_response},
     exit::{Exit, Failure},
-    output::{print, table::aligned, value_text},
+    output::{notice, print, table::aligned, value_text},
 };
 
 /// `trellis schedules …`
@@ -54,7 +55,33 @@ fn call<O: Operation<Path = ScheduleName, Body = ()>>(
     Ok(common.connect()?.call(&request)?)
 }
 
-fn create(args: CreateArgs) -> Result<(), Failure> {
+/// Resolves the first argument, which is the name or the cron expression.
+fn normalize(args: &mut CreateArgs) -> Result<(), Failure> {
+    let usage = |reason: String| Failure::new(Exit::Usage, reason);
+    match args.name_or_cron.take() {
+        Some(first) if args.cron.is_none() && args.at.is_none() => {
+            if !first.starts_with('@') && !first.contains(char::is_whitespace) {
+                return Err(usage(format!("schedule {first:?} needs --cron or --at")));
+            }
+            args.cron = Some(first);
+        }
+        Some(_) if args.name.is_some() => return Err(usage("the name is given twice".to_owned())),
+        first => args.name = args.name.take().or(first),
+    }
+    Ok(())
+}
+
+/// The same schedule gets the same name, so that repeating the command creates no duplicate.
+fn derive_name(args: &CreateArgs) -> String {
+    let identity = json!([args.cron, args.zone, args.at, args.queue, args.url, args.body]);
+    let [a, b, c, d, ..] = trellis_tls::sha256(identity.to_string().as_bytes());
+    format!("schedule-{:08x}", u32::from_be_bytes([a, b, c, d]))
+}
+
+fn create(mut args: CreateArgs) -> Result<(), Failure> {
+    normalize(&mut args)?;
+    let name = args.name.clone().unwrap_or_else(|| derive_name(&args));
+    own_queue(&name).map_err(ClientError::from)?;
     let body = serde_json::from_str(&args.body)
         .map_err(|error| Failure::new(Exit::Usage, format!("--body is not valid JSON: {error}")))?;
     let has_secret = args.url.is_some() && !args.dry_run;
@@ -72,39 +99,59 @@ fn create(args: CreateArgs) -> Result<(), Failure> {
         },
         paused: false,
     };
-    let mut request = PutSchedule::request(ScheduleName(args.name.clone()), schedule);
+    let mut request = PutSchedule::request(ScheduleName(name.clone()), schedule);
     request.query.dry_run = args.dry_run;
     if !args.replace && !args.dry_run {
         request.precondition = Precondition::Version(0);
     }
     let response = match args.common.connect()?.call(&request) {
         Err(error) if error.is(Code::Conflict) && error.field().is_none() => {
-            let reason = format!(
-                "schedule {} already exists: pass --replace to replace it",
-                args.name
-            );
+            let reason = format!("schedule {name} already exists: pass --replace to replace it");
             return Err(Failure::new(Exit::Failed, reason));
         }
         result => result?,
     };
+    for warning in response.parse().map(|it| it.warnings).unwrap_or_default() {
+        notice(&format!("warning: {warning}"));
+    }
+    if args.name.is_none() && !args.common.json {
+        print(&format!("the schedule is named {name}\n"));
+    }
     args.common.print(&response, |schedule| match has_secret {
         true => format_secret(schedule.secret.as_deref(), &schedule.queue) + &next_runs(schedule),
         false => next_runs(schedule),
     })
 }
 
-fn next_runs(Schedule { queue, next, .. }: Schedule) -> String {
+/// The next run times in the schedule's zone, so that they match its cron expression.
+fn next_times(schedule: &Schedule) -> &[String] {
+    match schedule.next_local.is_empty() {
+        true => &schedule.next,
+        false => &schedule.next_local,
+    }
+}
+
+fn next_runs(schedule: Schedule) -> String {
+    let (queue, next) = (&schedule.queue, next_times(&schedule));
     match next.is_empty() {
         true => format!("no further messages will be sent to {queue}\n"),
         false => format!("next messages to {queue}:\n  {}\n", next.join("\n  ")),
     }
 }
 
+/// Unparsed schedules, so that `--json` keeps unknown fields and long numbers.
+#[derive(Serialize, Deserialize)]
+struct Page {
+    schedules: Vec<Box<RawValue>>,
+    #[serde(skip_serializing)]
+    next: Option<String>,
+}
+
 fn list(common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
     let (mut schedules, mut request) = (Vec::new(), ListSchedules::request((), ()));
     loop {
-        let page = client.call(&request)?.parse()?;
+        let page: Page = client.call(&request)?.parse_as()?;
         schedules.extend(page.schedules);
         match page.next {
             Some(next) => request.query.cursor = next,
@@ -112,24 +159,27 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
         }
     }
     if common.json {
-        let schedules = serde_json::to_value(schedules).map_err(invalid_response)?;
-        print(&format!("{:#}\n", json!({ "schedules": schedules })));
+        let all = serde_json::to_string_pretty(&Page { schedules, next: None });
+        print(&format!("{}\n", all.map_err(invalid_response)?));
         return Ok(());
     }
     let mut rows = vec![["schedule", "when", "queue", "next", "last"].map(str::to_owned)];
-    rows.extend(schedules.into_iter().map(row));
+    for schedule in schedules {
+        rows.push(row(serde_json::from_str(schedule.get()).map_err(invalid_response)?));
+    }
     print(&aligned(&rows));
     Ok(())
 }
 
 fn row(schedule: Schedule) -> [String; 5] {
+    let next = match (schedule.paused, next_times(&schedule).first()) {
+        (true, _) => "paused".to_owned(),
+        (_, Some(time)) => time.clone(),
+        (_, None) => "finished".to_owned(),
+    };
     let when = match schedule.cron {
         Some(cron) => format!("{cron} ({})", schedule.zone.unwrap_or_default()),
         None => schedule.at.unwrap_or_default(),
-    };
-    let next = match schedule.paused {
-        true => "paused",
-        false => schedule.next.first().map_or("over", String::as_str),
     };
     let mut last = match schedule.last_status {
         Some(status) => format!(
@@ -142,5 +192,5 @@ fn row(schedule: Schedule) -> [String; 5] {
     if let Some(error) = schedule.error {
         last += &format!("; error: {}", error.replace(char::is_control, " "));
     }
-    [schedule.name, when, schedule.queue, next.to_owned(), last]
+    [schedule.name, when, schedule.queue, next, last]
 }

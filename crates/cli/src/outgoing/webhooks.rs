@@ -1,13 +1,22 @@
 //! Webhook consumers and their secrets.
 
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
 use trellis_api::{
-    Operation as _,
-    consumer::{ConsumerKind, NewConsumer, Rotation},
-    routes::{DeleteConsumer, PutConsumer, RotateSecret},
+    Code, Operation as _,
+    consumer::{Consumer, ConsumerKind, NewConsumer, Rotation},
+    routes::{DeleteConsumer, PutConsumer, RotateSecret, ShowQueue},
 };
 
 use super::args::WebhooksCommand;
-use crate::{client::queue_name, exit::Failure, output::duration};
+use crate::{
+    args::CommonArgs,
+    client::{invalid_response, queue_name},
+    exit::{Exit, Failure},
+    output::{duration, one_line, print, table::aligned},
+    queues::all_queues,
+};
 
 /// `trellis webhooks …`
 pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
@@ -18,6 +27,9 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
             concurrency,
             outage_grace,
             secret,
+            headers,
+            no_headers,
+            id_prefix,
             common,
         } => {
             let mut text = format!("messages of {queue} are sent to {url}\n");
@@ -28,6 +40,8 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
                 concurrency,
                 secret,
                 outage_grace_s: outage_grace,
+                headers: (no_headers || !headers.is_empty()).then(|| parse_headers(&headers)).transpose()?,
+                id_prefix,
             };
             let response = common
                 .connect()?
@@ -46,6 +60,7 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
                 }
             })
         }
+        WebhooksCommand::List { common } => list(&common),
         WebhooksCommand::Remove { queue, common } => {
             common
                 .connect()?
@@ -67,6 +82,82 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
             })
         }
     }
+}
+
+/// Errors do not repeat the argument, which may contain a credential.
+fn parse_headers(arguments: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+    let mut headers = BTreeMap::new();
+    for argument in arguments {
+        let invalid = |reason: &str| Failure::new(Exit::Usage, format!("invalid --header: {reason}"));
+        let (name, value) = argument.split_once(':').ok_or_else(|| invalid("expected NAME:VALUE"))?;
+        let name = name.trim().to_ascii_lowercase();
+        if headers.insert(name.clone(), value.trim().to_owned()).is_some() {
+            return Err(invalid(&format!("{name:?} is given twice")));
+        }
+    }
+    Ok(headers)
+}
+
+fn list(common: &CommonArgs) -> Result<(), Failure> {
+    let client = common.connect()?;
+    // Untyped, so that `--json` keeps the fields of later releases.
+    let mut webhooks = Vec::new();
+    for queue in all_queues(&client, "")?.into_iter().filter(|it| it.managed) {
+        let mut shown: Value = match client.call(&ShowQueue::request(queue_name(&queue.name)?, ())) {
+            Err(error) if error.is(Code::QueueNotFound) => continue,
+            result => result?.parse_as()?,
+        };
+        if let Some(consumer) = shown.get_mut("consumer").filter(|it| it["kind"] == "url") {
+            consumer["queue"] = queue.name.as_str().into();
+            webhooks.push((queue, consumer.take()));
+        }
+    }
+    if common.json {
+        let webhooks: Vec<_> = webhooks.into_iter().map(|(_, consumer)| consumer).collect();
+        print(&format!("{:#}\n", json!({ "webhooks": webhooks })));
+        return Ok(());
+    }
+    let mut rows = vec![["queue", "url", "ready", "state"].map(str::to_owned)];
+    for (queue, consumer) in webhooks {
+        let consumer: Consumer = serde_json::from_value(consumer).map_err(invalid_response)?;
+        let state = match queue.pause_left_s {
+            0 => problem(&consumer).unwrap_or_else(|| "ok".to_owned()),
+            _ => "paused".to_owned(),
+        };
+        rows.push([queue.name, one_line(&consumer.url), queue.ready.to_string(), state]);
+    }
+    print(&aligned(&rows));
+    Ok(())
+}
+
+/// Why a webhook is not being delivered.
+fn problem(consumer: &Consumer) -> Option<String> {
+    let state = match (&consumer.stopped, consumer.rests_s, &consumer.last_error) {
+        (Some(reason), ..) => format!("stopped: {reason} (restart it with `trellis webhooks set`)"),
+        (_, Some(seconds), error) => format!(
+            "failing, next attempt in {}: {}",
+            duration(seconds),
+            error.as_deref().unwrap_or("the circuit breaker is open")
+        ),
+        (_, _, Some(error)) => format!("failing: {error}"),
+        _ => return None,
+    };
+    Some(one_line(&state))
+}
+
+/// The lines about the consumer in `trellis queues stats`.
+pub(crate) fn describe_consumer(consumer: &Consumer) -> String {
+    match consumer.kind {
+        ConsumerKind::Pull => return String::new(),
+        ConsumerKind::Function => return "consumer: WebSocket workers\n".to_owned(),
+        ConsumerKind::Url => {}
+    }
+    let mut text = format!("webhook: {}\n", one_line(&consumer.url));
+    if !consumer.headers.is_empty() {
+        text += &format!("webhook headers: {}\n", consumer.headers.join(", "));
+    }
+    let state = problem(consumer).unwrap_or_else(|| "ok".to_owned());
+    text + &format!("webhook state: {state}\n")
 }
 
 /// The server returns a secret only once. If that response was lost, the secret must be rotated.

@@ -4,5 +4,5 @@ pub(crate) mod json;
 pub(crate) mod table;
 mod text;
 
-pub(crate) use text::{duration, notice, unreachable_groups};
+pub(crate) use text::{duration, notice, one_line, unreachable_groups};
 pub use text::{message_count, print, value_text};

@@ -32,6 +32,11 @@ pub(crate) fn notice(text: &str) {
     let _ = io::stderr().write_all(format!("trellis: {text}\n").as_bytes());
 }
 
+/// Replaces control characters, so that text from a server or a file cannot break a line or drive the terminal.
+pub(crate) fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
 /// Formats seconds as `12s`, `5m`, `3h` or `2d`.
 pub(crate) fn duration(seconds: u64) -> String {
     match seconds {

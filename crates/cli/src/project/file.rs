@@ -1,146 +1,177 @@
-//! Parsing of project files.
+//! The structure of a project file.
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
-use toml::Table;
-use trellis_api::settings::setting_names;
+use serde_json::json;
+use toml::de::DeTable;
+use trellis_api::{
+    fields::parse_queue,
+    schedules::{NewSchedule, own_queue},
+};
 
-use crate::decode::decode;
+use super::{
+    consumer,
+    source::{Entry, Source},
+};
+use crate::{
+    decode::decode,
+    exit::{Exit, Failure},
+    preflight::parse_body,
+};
 
-/// The key of the consumer among the settings of a queue.
-pub(super) const CONSUMER: &str = "consumer";
-
-/// The desired state. Values stay untyped, because reports show them as the file has them.
+/// The desired state, with the API's field names.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Project {
     /// The queues, with the settings that the file specifies and their `consumer`.
-    pub(super) queues: BTreeMap<String, Map<String, Value>>,
-    /// The schedules, with the API's field names.
-    pub(super) schedules: BTreeMap<String, Map<String, Value>>,
+    pub(super) queues: BTreeMap<String, Entry>,
+    pub(super) schedules: BTreeMap<String, Entry>,
     /// Keys that have no effect, with the reason.
     pub(super) ignored: BTreeMap<String, &'static str>,
+    /// Probable mistakes, with their place.
+    pub(super) warnings: Vec<String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct File {
-    queues: Section,
-    queue: Vec<LegacyProducer>,
-    schedules: Vec<Schedule>,
-    #[serde(flatten)]
-    others: Table,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Section {
-    producers: Vec<Producer>,
-    consumers: Vec<Consumer>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Producer {
-    queue: String,
-    binding: Option<String>,
-}
-
-/// A producer in the older `[[queue]]` form.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "struct Older")]
-struct LegacyProducer {
-    name: String,
-    binding: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Schedule {
-    name: String,
-    #[serde(flatten)]
-    fields: Table,
-}
-
-#[derive(Debug, Deserialize)]
-struct Consumer {
-    queue: String,
-    kind: Option<String>,
-    url: Option<String>,
-    outage_grace_s: Option<u32>,
-    #[serde(flatten)]
-    settings: Table,
-}
-
-const BINDING: &str = "programs refer to queues by name";
 const BATCHES: &str = "workers set it when they connect to /v1/work";
-const OTHER_TOOL: &str = "it is not a Trellis setting";
+const LOCAL_ONLY: &str = "it is an option of `wrangler dev`";
+
+/// Keys of wrangler.toml that have no equivalent among a queue's settings.
+const PRODUCER_IGNORED: &[(&str, &str)] = &[
+    ("binding", "programs refer to queues by name"),
+    ("delivery_delay", "a queue has no default delay; set delay_s when sending"),
+    ("remote", LOCAL_ONLY),
+    ("experimental_remote", LOCAL_ONLY),
+];
+const CONSUMER_IGNORED: &[(&str, &str)] = &[
+    ("max_batch_size", BATCHES),
+    ("max_batch_timeout", BATCHES),
+    ("max_batch_wait_ms", BATCHES),
+    ("max_concurrency", "it counts batches; use concurrency to limit the messages in flight"),
+];
+
+const SCHEDULE_KEYS: &[&str] = &["name", "cron", "zone", "at", "queue", "url", "body", "priority", "missed", "paused"];
 
 impl Project {
-    /// Parses a file. Syntax errors include the line number.
-    pub(super) fn read(bytes: &[u8]) -> Result<Self, String> {
-        let text = decode(bytes)?;
-        let file = toml::from_str::<File>(&text).map_err(|error| {
-            let begin = error.span().map_or(0, |span| span.start);
-            let line = text
-                .get(..begin)
-                .map_or(1, |before| before.matches('\n').count() + 1);
-            if text
-                .lines()
-                .nth(line - 1)
-                .is_some_and(|text| text.contains('\u{a0}'))
-            {
-                return format!(
-                    "line {line} (which contains a no-break space): {}",
-                    error.message().replace('\n', " ")
-                );
+    /// Parses a file, or its table `[env.NAME]`, and validates all that can be checked without a cluster.
+    pub(super) fn read(path: &str, bytes: &[u8], environment: Option<&str>) -> Result<Self, Failure> {
+        let invalid = |reason: String| Failure::new(Exit::Usage, format!("{path}: {reason}"));
+        let text = decode(bytes).map_err(invalid)?;
+        let source = Source::new(path, &text);
+        let root = source.parse()?;
+        // As in wrangler.toml, an environment inherits no queues.
+        let table = match environment {
+            Some(name) => {
+                let found = root.get("env").and_then(|all| all.get_ref().get(name));
+                source.table(name, found.ok_or_else(|| invalid(format!("there is no [env.{name}]")))?)?
             }
-            format!("line {line}: {}", error.message().replace('\n', " "))
-        })?;
+            None => &root,
+        };
         let mut project = Self::default();
-        for name in file.others.keys() {
-            project.ignored.insert(name.clone(), OTHER_TOOL);
-        }
-        let producers = file.queues.producers.into_iter();
-        let producers = producers.map(|producer| (producer.queue, producer.binding));
-        let legacy = file.queue.into_iter();
-        for (queue, binding) in producers.chain(legacy.map(|legacy| (legacy.name, legacy.binding)))
-        {
-            project.queues.entry(queue).or_default();
-            if binding.is_some() {
-                project.ignored.insert("binding".to_owned(), BINDING);
-            }
-        }
-        let mut consumed = Vec::new();
-        for consumer in file.queues.consumers {
-            if consumed.contains(&consumer.queue) {
-                return Err(format!("the queue {:?} has two consumers", consumer.queue));
-            }
-            let settings = project.settings(&consumer)?;
-            project
-                .queues
-                .entry(consumer.queue.clone())
-                .or_default()
-                .extend(settings);
-            consumed.push(consumer.queue);
-        }
-        for schedule in file.schedules {
-            let (name, fields) = (schedule.name, json_object(&schedule.fields));
-            if name.is_empty() {
-                return Err("a schedule has an empty name".to_owned());
-            }
-            if project.schedules.insert(name.clone(), fields).is_some() {
-                return Err(format!("duplicate schedule {name:?}"));
-            }
+        project.read_sections(&source, table)?;
+        if project.queues.is_empty() && project.schedules.is_empty() {
+            project.warnings.push(format!("{path}: no queues or schedules are declared"));
         }
         Ok(project)
+    }
+
+    fn read_sections(&mut self, source: &Source<'_>, table: &DeTable<'_>) -> Result<(), Failure> {
+        let (mut producers, mut consumers) = (Vec::new(), Vec::new());
+        for (key, value) in table {
+            let name: &str = key.get_ref();
+            match name {
+                "queue" => producers.push(("queue", "name", source.entries(name, value)?)),
+                "queues" => {
+                    for (key, value) in source.table(name, value)? {
+                        let (producer, name): (_, &str) = ("queues.producers", key.get_ref());
+                        match name {
+                            "producers" => producers.push((producer, "queue", source.entries(producer, value)?)),
+                            "consumers" => consumers = source.entries("queues.consumers", value)?,
+                            _ => {
+                                let reason = format!("unknown key {name:?} in [queues]; expected producers or consumers");
+                                return Err(source.invalid(key.span().start, reason));
+                            }
+                        }
+                    }
+                }
+                "schedules" => {
+                    for entry in source.entries(name, value)? {
+                        self.add_schedule(entry)?;
+                    }
+                }
+                _ => self.ignore_section(name, &source.place(key.span().start)),
+            }
+        }
+        for entry in consumers {
+            self.add_consumer(entry)?;
+        }
+        for (section, key, entries) in producers {
+            for mut entry in entries {
+                self.ignore_keys(&mut entry, PRODUCER_IGNORED);
+                entry.check_keys(section, &[key])?;
+                let name = take_queue_name(&mut entry, key)?;
+                self.queues.entry(name).or_insert(entry);
+            }
+        }
+        Ok(())
+    }
+
+    /// Other tools may share the file, so an unknown section is not an error.
+    fn ignore_section(&mut self, name: &str, place: &str) {
+        let reason = match name {
+            "env" => "pass --env NAME to apply [env.NAME] instead of the top level",
+            "triggers" => "cron triggers name no queue; declare [[schedules]] instead",
+            _ => "it is not a Trellis setting",
+        };
+        self.ignored.insert(name.to_owned(), reason);
+        let intended = match name.to_ascii_lowercase().trim_end_matches('s') {
+            "schedule" | "cron" => "schedules",
+            "consumer" | "webhook" | "queue" => "queues.consumers",
+            "producer" => "queues.producers",
+            _ => return,
+        };
+        self.warnings.push(format!("{place}: {name} is ignored; did you mean [[{intended}]]?"));
+    }
+
+    fn ignore_keys(&mut self, entry: &mut Entry, keys: &[(&str, &'static str)]) {
+        for &(key, reason) in keys {
+            if entry.fields.remove(key).is_some() {
+                self.ignored.insert(key.to_owned(), reason);
+            }
+        }
+    }
+
+    fn add_consumer(&mut self, mut entry: Entry) -> Result<(), Failure> {
+        let name = take_queue_name(&mut entry, "queue")?;
+        if self.queues.contains_key(&name) {
+            return Err(entry.origin.invalid("queue", format!("the queue {name:?} has two consumers")));
+        }
+        self.ignore_keys(&mut entry, CONSUMER_IGNORED);
+        consumer::normalize(&name, &mut entry)?;
+        self.queues.insert(name, entry);
+        Ok(())
+    }
+
+    fn add_schedule(&mut self, mut entry: Entry) -> Result<(), Failure> {
+        entry.check_keys("schedules", SCHEDULE_KEYS)?;
+        let name = entry.take_name("name")?;
+        let origin = &entry.origin;
+        own_queue(&name).map_err(|problem| origin.invalid("name", problem.detail()))?;
+        if self.schedules.contains_key(&name) {
+            return Err(origin.invalid("name", format!("duplicate schedule {name:?}")));
+        }
+        for (key, value) in &entry.fields {
+            parse_body::<NewSchedule>(&json!({ key: value }).to_string())
+                .map_err(|error| error.failure.context(format!("{}: schedule {name}: {key}", origin.place(key))))?;
+        }
+        self.schedules.insert(name, entry);
+        Ok(())
     }
 
     /// The `dead_letter_queue` that the file sets for each queue. Includes the queues that it mentions only there.
     pub(super) fn dead_letter_targets(&self) -> BTreeMap<String, Option<Option<String>>> {
         let mut targets = BTreeMap::new();
-        for (name, settings) in &self.queues {
-            let target = settings
+        for (name, entry) in &self.queues {
+            let target = entry
+                .fields
                 .get("dead_letter_queue")
                 .map(|value| value.as_str().map(str::to_owned));
             if let Some(Some(target)) = &target {
@@ -150,72 +181,18 @@ impl Project {
         }
         targets
     }
-
-    fn settings(&mut self, consumer: &Consumer) -> Result<Map<String, Value>, String> {
-        let mut settings = Map::new();
-        let kind = match (&consumer.kind, &consumer.url) {
-            (Some(kind), _) => Some(kind.as_str()),
-            (None, url) => url.as_ref().map(|_| "url"),
-        };
-        if consumer.outage_grace_s.is_some() && consumer.url.is_none() {
-            return Err(format!(
-                "the consumer of {:?} has outage_grace_s, which requires url",
-                consumer.queue
-            ));
-        }
-        if let Some(kind) = kind {
-            let mut fields = json!({ "kind": kind });
-            if let Some(url) = &consumer.url {
-                fields["url"] = url.as_str().into();
-            }
-            if let Some(grace) = consumer.outage_grace_s {
-                fields["outage_grace_s"] = grace.into();
-            }
-            settings.insert(CONSUMER.to_owned(), fields);
-        }
-        let names = setting_names();
-        for (name, value) in &consumer.settings {
-            if matches!(name.as_str(), "max_batch_size" | "max_batch_wait_ms") {
-                self.ignored.insert(name.clone(), BATCHES);
-                continue;
-            }
-            if !names.contains(name) {
-                let (queue, known) = (&consumer.queue, names.join(", "));
-                return Err(format!(
-                    "unknown key {name:?} in the consumer of {queue:?}; expected one of queue, kind, url, \
-                     outage_grace_s, max_batch_size, max_batch_wait_ms, {known}"
-                ));
-            }
-            let value = match value.as_str() {
-                // TOML has no null.
-                Some("unlimited" | "") => Value::Null,
-                _ => json(value),
-            };
-            settings.insert(name.clone(), value);
-        }
-        Ok(settings)
-    }
 }
 
-/// Converts TOML to JSON; datetimes become strings.
-fn json(value: &toml::Value) -> Value {
-    match value {
-        toml::Value::Datetime(time) => time.to_string().into(),
-        toml::Value::Array(parts) => parts.iter().map(json).collect(),
-        toml::Value::Table(table) => json_object(table).into(),
-        plain => json!(plain),
-    }
-}
-
-fn json_object(table: &Table) -> Map<String, Value> {
-    table
-        .iter()
-        .map(|(name, value)| (name.clone(), json(value)))
-        .collect()
+fn take_queue_name(entry: &mut Entry, key: &str) -> Result<String, Failure> {
+    let name = entry.take_name(key)?;
+    parse_queue(key, &name).map_err(|problem| entry.origin.invalid(key, format!("{key} {name:?}: {}", problem.detail())))?;
+    Ok(name)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
     const TEXT: &str = r#"
@@ -230,7 +207,7 @@ queue = "emails"
 max_batch_size = 10
 max_retries = 5
 retention_s = "unlimited"
-dead_letter_queue = "größe"
+dead_letter_queue = "failed"
 
 [[queue]]
 binding = "OLD"
@@ -243,23 +220,65 @@ queue = "orders"
 body = { kind = "daily" }
 "#;
 
+    fn read(bytes: impl AsRef<[u8]>) -> Result<Project, String> {
+        Project::read("p.toml", bytes.as_ref(), None).map_err(|failure| failure.message)
+    }
+
+    fn fields(entries: &BTreeMap<String, Entry>) -> Value {
+        let entries = entries.iter().map(|(name, entry)| (name.clone(), json!(entry.fields)));
+        Value::Object(entries.collect())
+    }
+
     #[test]
     fn parses_both_producer_forms_and_reports_ignored_keys() {
-        let project = Project::read(TEXT.as_bytes()).expect("a project");
-        let settings = json!({"max_retries": 5, "retention_s": null, "dead_letter_queue": "größe"});
-        assert_eq!(
-            json!(project.queues),
-            json!({"emails": settings, "orders": {}})
-        );
+        let project = read(TEXT).expect("a project");
+        let settings = json!({"max_retries": 5, "retention_s": null, "dead_letter_queue": "failed"});
+        assert_eq!(fields(&project.queues), json!({"emails": settings, "orders": {}}));
         let report = json!({"at": "2027-01-04T09:00:00+01:00", "queue": "orders", "body": {"kind": "daily"}});
-        assert_eq!(json!(project.schedules), json!({ "report": report }));
+        assert_eq!(fields(&project.schedules), json!({ "report": report }));
         let ignored: Vec<_> = project.ignored.keys().collect();
         assert_eq!(ignored, ["binding", "max_batch_size", "name"]);
+        assert_eq!(project.warnings, [""; 0]);
+    }
+
+    #[test]
+    fn values_take_units() {
+        let text = "[[queues.consumers]]\nqueue = 'q'\nretention = '1w'\nretry_delay_s = '1m30s'\n\
+            max_bytes = '1KiB'\nrate = '600/min'\nmax_retries = 5.0\nper_key = { concurrency = 'unlimited' }";
+        let expected = json!({
+            "retention_s": 604_800, "retry_delay_s": 90, "max_bytes": 1_024, "max_retries": 5,
+            "rate": {"starts": 600, "per_s": 60, "burst": 2}, "per_key": {"concurrency": null},
+        });
+        assert_eq!(fields(&read(text).expect("a project").queues)["q"], expected);
+    }
+
+    #[test]
+    fn wrangler_keys_are_translated_or_reported() {
+        let text = "[triggers]\ncrons = ['0 * * * *']\n\
+            [[queues.producers]]\nqueue = 'q'\ndelivery_delay = 60\n\
+            [[queues.consumers]]\nqueue = 'q'\ntype = 'http_pull'\nvisibility_timeout_ms = 4500\n\
+            retry_delay = 60\nmax_batch_timeout = 5\nmax_concurrency = 2\n\
+            [[env.production.queues.consumers]]\nqueue = 'live'";
+        let project = read(text).expect("a project");
+        let settings = json!({"consumer": {"kind": "pull"}, "processing_timeout_s": 5, "retry_delay_s": 60});
+        assert_eq!(fields(&project.queues), json!({ "q": settings }));
+        let ignored: Vec<_> = project.ignored.keys().collect();
+        assert_eq!(ignored, ["delivery_delay", "env", "max_batch_timeout", "max_concurrency", "triggers"]);
+        let environment = |name| Project::read("p.toml", text.as_bytes(), Some(name));
+        let production = environment("production").expect("a project");
+        assert_eq!(fields(&production.queues), json!({"live": {}}));
+        assert!(environment("staging").is_err());
+    }
+
+    #[test]
+    fn a_misspelled_section_gets_a_warning() {
+        let project = read("[[queue]]\nname = 'q'\n[[schedule]]\nname = 's'").expect("a project");
+        assert_eq!(project.warnings, ["p.toml: line 3: schedule is ignored; did you mean [[schedules]]?"]);
     }
 
     #[test]
     fn accepts_common_encodings_and_line_endings() {
-        let expected = Project::read(TEXT.as_bytes());
+        let expected = read(TEXT);
         let windows = TEXT.replace('\n', "\r\n");
         let utf16 = |mark: [u8; 2], bytes: fn(u16) -> [u8; 2]| {
             let units = windows.encode_utf16().flat_map(bytes);
@@ -271,29 +290,38 @@ body = { kind = "daily" }
             utf16([0xff, 0xfe], u16::to_le_bytes),
             utf16([0xfe, 0xff], u16::to_be_bytes),
         ] {
-            assert_eq!(Project::read(&saved), expected);
+            assert_eq!(read(saved), expected);
         }
-        let invalid = |bytes: &[u8]| Project::read(bytes).expect_err("no text");
+        let invalid = |bytes: &[u8]| read(bytes).expect_err("no text");
         assert!(invalid(b"a\0=\0").contains("UTF-16 without a byte order mark"));
         assert!(invalid(b"\xff\xfea\0=").contains("invalid UTF-16"));
-        assert!(invalid(b"a = 1\nb = \"\xfc\"").starts_with("line 2: invalid UTF-8"));
+        assert!(invalid(b"a = 1\nb = \"\xfc\"").contains("line 2: invalid UTF-8"));
     }
 
     #[test]
-    fn errors_name_their_location() {
-        let invalid = |text: &str| Project::read(text.as_bytes()).expect_err(text);
-        assert!(invalid("a = 1\nb = ").starts_with("line 2: "));
-        let found = invalid("[[queues.producer]]\nqueue = \"a\"");
-        assert!(found.contains("unknown field `producer`"), "{found}");
-        let found = invalid("[[queues.consumers]]\nqueue = \"a\"\nretries = 1");
-        assert!(
-            found.contains("unknown key \"retries\" in the consumer of \"a\"; expected"),
-            "{found}"
-        );
-        assert!(invalid("a =\u{a0}1").contains("no-break space"));
-        assert!(invalid("[[schedules]]\nname = ''").contains("empty name"));
-        let twice = "[[queues.consumers]]\nqueue = \"a\"\n".repeat(2);
-        assert_eq!(invalid(&twice), "the queue \"a\" has two consumers");
-        assert!(invalid("[[queues.consumers]]\nmax_retries = 1").contains("missing field `queue`"));
+    fn errors_name_the_file_the_line_and_the_key() {
+        for (last, line, part) in [
+            ("b = ", 3, ""),
+            ("a =\u{a0}1", 3, "no-break space"),
+            ("retries = 1", 3, "unknown key \"retries\""),
+            ("max_retries = 500", 3, "queue a: max_retries"),
+            ("\nmax_retries = '5'", 4, "max_retries"),
+            ("retention = 'soon'", 3, "retention_s: invalid duration"),
+            ("retention = 1\nretention_s = 1", 3, "the same setting"),
+            ("rate = { starts = 0 }", 3, "rate.starts"),
+            ("max_bytes = nan", 3, "max_bytes"),
+            ("headers = { a = 'b' }", 3, "headers requires url"),
+            ("[[queues.producer]]", 3, "unknown key \"producer\""),
+            ("[queues.producers]", 3, "write [[queues.producers]]"),
+            ("[[queues.consumers]]", 3, "missing key `queue`"),
+            ("[[queues.consumers]]\nqueue = 'a'", 4, "two consumers"),
+            ("[[queue]]\nname = 'a b'", 4, "name \"a b\""),
+            ("[[schedules]]\nname = ''", 4, "not empty"),
+            ("[[schedules]]\nname = 's'\npaused = 1", 5, "s: paused"),
+        ] {
+            let error = read(format!("[[queues.consumers]]\nqueue = 'a'\n{last}")).expect_err(last);
+            let place = format!("p.toml: line {line}: ");
+            assert!(error.starts_with(&place) && error.contains(part), "{error}");
+        }
     }
 }

@@ -1,8 +1,10 @@
 //! `trellis apply`: declarative configuration of queues and schedules.
 
+mod consumer;
 mod file;
 mod queues;
 mod schedules;
+mod source;
 mod step;
 
 use std::{
@@ -20,7 +22,7 @@ use crate::{
     confirm::{ConfirmArgs, accept_loss},
     exit::{Exit, Failure},
     interrupt::interrupt_flag,
-    output::print,
+    output::{notice, one_line, print},
 };
 use file::Project;
 use step::{Change, Step};
@@ -34,6 +36,9 @@ pub struct ApplyArgs {
     /// Project file (TOML), or - for standard input.
     #[arg(short = 'f', long, value_name = "FILE")]
     file: PathBuf,
+    /// Apply the table `env.NAME` of the file instead of its top level, as in wrangler.toml.
+    #[arg(long = "env", value_name = "NAME")]
+    environment: Option<String>,
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
@@ -45,9 +50,14 @@ pub struct ApplyArgs {
 /// The whole file is validated before the first change. An interrupted run reports the changes that it applied.
 pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     let bytes = read(&args.file)?;
-    let path = args.file.display();
-    let project = Project::read(&bytes)
-        .map_err(|reason| Failure::new(Exit::Usage, format!("{path}: {reason}")))?;
+    let path = match args.file == Path::new("-") {
+        true => "standard input".to_owned(),
+        false => args.file.display().to_string(),
+    };
+    let project = Project::read(&path, &bytes, args.environment.as_deref())?;
+    for warning in &project.warnings {
+        notice(&format!("warning: {warning}"));
+    }
     let client = args.common.connect()?;
     let dry_run = args.confirm.dry_run;
     let print_text = |text: String| {
@@ -56,12 +66,12 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
         }
     };
     for (name, reason) in &project.ignored {
-        print_text(format!("{name} is ignored: {reason}\n"));
+        print_text(format!("{} is ignored: {reason}\n", one_line(name)));
     }
     let (planned_queues, warnings) = queues::plan(&client, &project, dry_run)?;
-    let planned_schedules = project.schedules.iter().map(|(name, fields)| {
-        schedules::plan(&client, name, fields, &planned_queues, dry_run)
-            .map_err(|failure| failure.context(format!("schedule {name}")))
+    let planned_schedules = project.schedules.iter().map(|(name, entry)| {
+        schedules::plan(&client, name, entry, &planned_queues, dry_run)
+            .map_err(|error| entry.origin.locate(&format!("schedule {name}"), error))
     });
     let planned_schedules = planned_schedules.collect::<Result<Vec<_>, _>>()?;
     accept_loss(&warnings, &args.confirm)?;

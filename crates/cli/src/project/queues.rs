@@ -1,21 +1,23 @@
 //! Plans and applies the queues of a project.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use trellis_api::{
     Code, Operation as _,
+    consumer::ConsumerKind,
     queues::{ProposedChange, Queue},
     routes::{PatchQueue, PutConsumer},
     settings::Exhausted,
 };
 
 use super::{
-    file::{CONSUMER, Project},
+    consumer::CONSUMER,
+    file::Project,
     step::{Change, Step},
 };
 use crate::{
     client::{Client, ClientError, queue_name},
     exit::Failure,
-    preflight::{dead_letter_order, parse_change, preview},
+    preflight::{Impact, dead_letter_order, parse_change, preview},
 };
 
 /// Validates the change of each queue, including dead-letter queues that the file only mentions. Returns the steps in
@@ -26,48 +28,84 @@ pub(super) fn plan(
     dry_run: bool,
 ) -> Result<(Vec<Step>, Vec<String>), Failure> {
     let (mut steps, mut warnings) = (Vec::new(), Vec::new());
-    for name in dead_letter_order(client, &project.dead_letter_targets())? {
-        let desired = project.queues.get(&name).cloned().unwrap_or_default();
-        let current = client.queue(&name)?.map(file_form).unwrap_or_default();
-        let mut step = Step::diff(&name, desired, &current);
-        if step.change != Change::None {
-            let impact = proposed_change(&step)
-                .and_then(|change| preview(client, &name, &change, dry_run))
-                .map_err(|error| error.failure.context(&name))?;
-            step.discards = Some(impact.discards).filter(|count| *count > 0);
-            warnings.extend(impact.warning(&name));
-        }
+    let order = dead_letter_order(client, &project.dead_letter_targets()).map_err(|error| {
+        // The error starts with the queue whose chain is invalid.
+        let name = error.failure.message.split(':').next().unwrap_or_default().to_owned();
+        locate(project, &name, error)
+    })?;
+    for name in order {
+        let (step, impact) = plan_queue(client, project, &name, dry_run).map_err(|error| locate(project, &name, error))?;
+        warnings.extend(impact.and_then(|impact| impact.warning(&name)));
         steps.push(step);
     }
     Ok((steps, warnings))
+}
+
+fn plan_queue(client: &Client, project: &Project, name: &str, dry_run: bool) -> Result<(Step, Option<Impact>), ClientError> {
+    let desired = project.queues.get(name).map(|entry| entry.fields.clone()).unwrap_or_default();
+    let mut current = client.queue(name)?.map(file_form).unwrap_or_default();
+    let mut step = Step::diff(name, desired.clone(), &current);
+    if step.change == Change::None {
+        return Ok((step, None));
+    }
+    let impact = preview(client, name, &proposed_change(project, &step)?, dry_run)?;
+    // Only the cluster can compare header values, which it never returns.
+    if impact.same_headers
+        && let Some(headers) = desired.get(CONSUMER).and_then(|it| it.get("headers"))
+        && let Some(known) = current.pointer_mut("/consumer/headers")
+    {
+        known.clone_from(headers);
+        step = Step::diff(name, desired, &current);
+    }
+    step.discards = Some(impact.discards).filter(|count| *count > 0);
+    step.hide_header_values();
+    Ok((step, Some(impact)))
+}
+
+/// Adds the place in the file. A queue that is not declared there is located where it is named as a dead-letter queue.
+fn locate(project: &Project, name: &str, error: ClientError) -> Failure {
+    if let Some(entry) = project.queues.get(name) {
+        return entry.origin.locate(&format!("queue {name}"), error);
+    }
+    let key = "dead_letter_queue";
+    match project.queues.values().find(|entry| entry.fields.get(key).is_some_and(|it| it == name)) {
+        Some(entry) => error.failure.context(format!("{}: {key} {name}", entry.origin.place(key))),
+        None => error.failure,
+    }
 }
 
 /// A queue in the form of [`Project::queues`]; null for a plain tube.
 fn file_form(queue: Queue) -> Value {
     let mut settings = json!(queue.settings);
     if let Value::Object(fields) = &mut settings {
-        fields.insert(
-            CONSUMER.to_owned(),
-            json!(queue.consumer.unwrap_or_default()),
-        );
+        let consumer = queue.consumer.unwrap_or_default();
+        let mut shown = json!(consumer);
+        if consumer.kind == ConsumerKind::Url {
+            shown["id_prefix"] = consumer.id_prefix.unwrap_or_default().into();
+            shown["headers"] = Value::Object(consumer.headers.into_iter().map(|name| (name, Value::Null)).collect());
+        }
+        fields.insert(CONSUMER.to_owned(), shown);
     }
     settings
 }
 
-fn proposed_change(step: &Step) -> Result<ProposedChange, ClientError> {
-    let mut settings: Map<_, _> = step
-        .settings
-        .iter()
-        .map(|(name, change)| (name.clone(), change.after.clone()))
-        .collect();
-    let consumer = settings.remove(CONSUMER);
+/// The file's values for the keys that the step changes.
+fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, ClientError> {
+    let mut settings = project.queues.get(&step.name).map(|entry| entry.fields.clone()).unwrap_or_default();
+    let concurrency = settings.get("concurrency").filter(|it| it.is_number()).cloned();
+    settings.retain(|key, _| step.settings.contains_key(key));
+    let mut consumer = settings.remove(CONSUMER);
+    // Otherwise, adding or removing a webhook could change the limit that the file declares.
+    if let (Some(consumer), Some(concurrency)) = (&mut consumer, concurrency) {
+        consumer["concurrency"] = concurrency;
+    }
     parse_change(&settings, consumer.as_ref())
 }
 
 /// Applies the settings, then the consumer. A new queue is created with all its settings at once, so that an
 /// interrupted run leaves no queue whose defaults drop messages.
 pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Result<(), Failure> {
-    let ProposedChange { settings, consumer } = proposed_change(step)?;
+    let ProposedChange { settings, consumer } = proposed_change(project, step)?;
     let name = queue_name(&step.name)?;
     let mut is_set = false;
     if step.change == Change::Created {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Map, Value, json, to_value, value::to_raw_value};
 use trellis_api::{
-    Code, Operation as _, Request,
+    Code, Operation as _, Problem, Request,
     consumer::{ConsumerKind, NewConsumer},
     queues::ProposedChange,
     routes::{PutSchedule, ShowSchedule},
@@ -13,10 +13,11 @@ use trellis_api::{
 };
 use trellis_types::SCHEDULE_QUEUE_PREFIX;
 
-use super::step::{Change, Step};
+use super::{source::Entry, step::{Change, Step}};
 use crate::{
     client::{Client, ClientError, invalid_response},
-    exit::{Exit, Failure},
+    exit::Failure,
+    output::notice,
     preflight::{parse_body, preview},
 };
 
@@ -39,9 +40,9 @@ fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json:
             ("missed", to_raw_value(&current.missed)?),
             ("paused", to_raw_value(&current.paused)?),
         ]);
-        // Only cron schedules have a time zone.
+        // Only cron schedules have a time zone, which the expression may specify itself.
         if let Some(zone) = &current.zone
-            && fields.contains_key("cron")
+            && fields.get("cron").and_then(Value::as_str).is_some_and(|cron| !cron.contains("TZ="))
         {
             merged.insert("zone", to_raw_value(zone)?);
         }
@@ -56,26 +57,29 @@ fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json:
 pub(super) fn plan(
     client: &Client,
     name: &str,
-    fields: &Map<String, Value>,
+    Entry { fields, origin }: &Entry,
     queues: &[Step],
     dry_run: bool,
-) -> Result<(Step, Request<PutSchedule>), Failure> {
+) -> Result<(Step, Request<PutSchedule>), ClientError> {
     let path = ScheduleName(name.to_owned());
     let current = match client.call(&ShowSchedule::request(path.clone(), ())) {
         Err(error) if error.is(Code::ScheduleNotFound) => None,
         result => Some(result?.parse()?),
     };
-    let merged = merge(fields, current.as_ref())
-        .map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+    let merged = merge(fields, current.as_ref()).map_err(invalid_response)?;
     let request = PutSchedule::request(path, parse_body(&merged)?);
     let mut desired = fields.clone();
     // The cluster normalizes the values, so that different notations of a time compare as equal.
     match client.call(&request.clone().with_query(DryRun { dry_run: true })) {
         Ok(response) => {
-            let normalized = to_value(response.parse()?).map_err(invalid_response)?;
-            for (field, value) in &mut desired {
-                if let Some(normalized) = normalized.get(field) {
-                    value.clone_from(normalized);
+            let schedule = response.parse()?;
+            for warning in &schedule.warnings {
+                notice(&format!("warning: {}: schedule {name}: {warning}", origin.place("cron")));
+            }
+            let normalized = to_value(schedule).map_err(invalid_response)?;
+            for key in ["cron", "zone", "at", "queue", "priority"] {
+                if current.is_some() || desired.contains_key(key) {
+                    desired.insert(key.to_owned(), normalized[key].clone());
                 }
             }
         }
@@ -83,17 +87,23 @@ pub(super) fn plan(
         Err(error) if error.is(Code::QueueNotFound) => {}
         // A one-time schedule may stay in the file after its time has passed.
         Err(error) if error.is(Code::BadSchedule) && error.field() == Some("at") => {
-            return Ok((Step::diff(name, Map::new(), &json!({})), request));
+            let mut step = Step::diff(name, Map::new(), &json!({}));
+            let reason = "its time is in the past";
+            step.skipped = Some(reason);
+            // A schedule that has had its run needs no attention.
+            if current.is_none_or(|it| it.at.is_none() || it.paused || !it.next.is_empty()) {
+                notice(&format!("warning: {}: schedule {name} is not applied: {reason} (at)", origin.place("at")));
+            }
+            return Ok((step, request));
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(error),
     }
     let own_queue = format!("{SCHEDULE_QUEUE_PREFIX}{name}");
-    let current_url =
-        || Some(client.queue(&own_queue).ok()??.consumer?.url).filter(|url| !url.is_empty());
-    let current = current.map(|schedule| Current {
-        schedule,
-        url: request.body.url.as_ref().and_then(|_| current_url()),
-    });
+    let url = match current.is_some() && request.body.url.is_some() {
+        true => client.queue(&own_queue)?.and_then(|queue| queue.consumer).map(|it| it.url),
+        false => None,
+    };
+    let current = current.map(|schedule| Current { schedule, url });
     let step = Step::diff(name, desired, &to_value(current).map_err(invalid_response)?);
     if step.change != Change::None {
         check_target(client, &own_queue, &request.body, queues, dry_run)?;
@@ -108,7 +118,7 @@ fn check_target(
     schedule: &NewSchedule,
     queues: &[Step],
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<(), ClientError> {
     if schedule.url.is_some() {
         let change = ProposedChange {
             consumer: Some(NewConsumer {
@@ -124,10 +134,8 @@ fn check_target(
         && queues.iter().all(|step| step.name != *queue)
         && client.settings(queue)?.is_none()
     {
-        let reason = format!(
-            "queue {queue} does not exist, and the file does not define it (queue_not_found)"
-        );
-        return Err(Failure::new(Exit::Failed, reason));
+        let reason = format!("queue {queue} does not exist, and the file does not define it");
+        return Err(Problem::new(Code::QueueNotFound, reason).with_field("queue").into());
     }
     Ok(())
 }

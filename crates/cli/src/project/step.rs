@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::output::value_text;
+use super::consumer::CONSUMER;
+use crate::output::{one_line, value_text};
 
 /// A planned change, in the form that `--json` prints.
 #[derive(Debug, Serialize)]
@@ -20,12 +21,15 @@ pub(super) struct Step {
     /// Existing messages that a shorter retention discards.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) discards: Option<u64>,
+    /// Why the file's version is not applied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) skipped: Option<&'static str>,
 }
 
 #[derive(Debug, Serialize)]
 pub(super) struct Difference {
     before: Value,
-    pub(super) after: Value,
+    after: Value,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -37,13 +41,11 @@ pub(super) enum Change {
     None,
 }
 
-/// Compares two values. For objects, only the fields of `desired` count.
-fn differs(desired: &Value, current: &Value) -> bool {
-    match (desired, current) {
-        (Value::Object(desired), Value::Object(current)) => desired
-            .iter()
-            .any(|(name, part)| differs(part, current.get(name).unwrap_or(&Value::Null))),
-        (Value::Number(desired), Value::Number(current)) => desired.as_f64() != current.as_f64(),
+/// Whether applying `desired` would change the value of `key`.
+fn differs(key: &str, desired: &Value, current: &Value) -> bool {
+    match (key, desired) {
+        // The omitted parts of these keep their values. Everything else is replaced as a whole.
+        ("per_key" | CONSUMER, Value::Object(parts)) => parts.iter().any(|(name, part)| *part != current[name]),
         _ => desired != current,
     }
 }
@@ -53,12 +55,7 @@ impl Step {
     pub(super) fn diff(name: &str, desired: Map<String, Value>, current: &Value) -> Self {
         let settings = desired
             .into_iter()
-            .filter(|(name, value)| {
-                // A schedule's body is replaced as a whole, so a removed field is a change too.
-                current.is_null()
-                    || differs(value, &current[name])
-                    || (name == "body" && differs(&current[name], value))
-            })
+            .filter(|(name, value)| current.is_null() || differs(name, value, &current[name]))
             .map(|(name, value)| {
                 let change = Difference {
                     before: current[&name].clone(),
@@ -77,6 +74,17 @@ impl Step {
             settings,
             secret: None,
             discards: None,
+            skipped: None,
+        }
+    }
+
+    /// Reports end up in CI logs, and header values are often credentials.
+    pub(super) fn hide_header_values(&mut self) {
+        let changes = self.settings.get_mut(CONSUMER).into_iter();
+        for consumer in changes.flat_map(|change| [&mut change.before, &mut change.after]) {
+            if let Some(Value::Object(headers)) = consumer.get_mut("headers") {
+                headers.values_mut().for_each(|value| *value = "(hidden)".into());
+            }
         }
     }
 
@@ -92,12 +100,14 @@ impl Step {
         let change = match self.change {
             Change::Created => "new",
             Change::Changed => "changed",
-            Change::None => "as it is",
+            Change::None if self.skipped.is_some() => "skipped",
+            Change::None => "unchanged",
         };
         let mut text = format!("{kind} {}: {change}", self.name);
         if !settings.is_empty() {
-            text += &format!(": {}", settings.join(", "));
+            text += &format!(": {}", one_line(&settings.join(", ")));
         }
+        text.extend(self.skipped.map(|reason| format!(": {reason}")));
         if let Some(secret) = &self.secret {
             text += &format!("\n  its webhooks are signed with {secret} (shown only once)");
         }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
-use trellis_api::{messages::MessageState, search::Filter};
+use trellis_api::{messages::MessageState, search::Filter, stats::Range};
 
 use super::settings::SettingsArgs;
 use crate::{
     args::{ApiArgs, CommonArgs},
     confirm::ConfirmArgs,
     exit::{Exit, Failure},
-    units::seconds,
+    units::{seconds, seconds_within},
 };
 
 /// Subcommands of `trellis queues`.
@@ -31,6 +31,7 @@ pub enum QueuesCommand {
         settings: SettingsArgs,
     },
     /// List queues with their message counts.
+    #[command(alias = "ls")]
     List {
         /// List only queues whose name starts with this prefix.
         #[arg(long, default_value = "")]
@@ -54,6 +55,7 @@ pub enum QueuesCommand {
     /// Delete a queue and its messages.
     ///
     /// The name then refers to a plain tube again.
+    #[command(aliases = ["rm", "remove"])]
     Delete {
         /// Queue name.
         queue: String,
@@ -62,10 +64,14 @@ pub enum QueuesCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Show the settings, backlog and counters of a queue.
+    /// Show the settings, backlog, counters and webhook of a queue.
+    #[command(alias = "show")]
     Stats {
         /// Queue name.
         queue: String,
+        /// Show the counters over time instead: for the last 1h, 24h or 7d.
+        #[arg(long, value_name = "TIME", value_parser = range)]
+        range: Option<Range>,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -73,7 +79,7 @@ pub enum QueuesCommand {
     ///
     /// Messages can still be sent to it.
     Pause {
-        /// Queue name.
+        /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that prefix.
         queue: String,
         /// Length of the pause: seconds, or 5m, 2h, 7d. Default: until resumed.
         #[arg(long = "for", value_name = "TIME", value_parser = seconds)]
@@ -83,7 +89,7 @@ pub enum QueuesCommand {
     },
     /// Resume deliveries from a queue.
     Resume {
-        /// Queue name.
+        /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that prefix.
         queue: String,
         #[command(flatten)]
         api: ApiArgs,
@@ -113,11 +119,10 @@ pub enum QueuesCommand {
         max: u32,
         /// Visibility timeout, after which a message is delivered again: seconds, or 5m, 2h. Default: the queue's
         /// processing timeout.
-        #[arg(long, value_name = "TIME", value_parser = seconds)]
+        #[arg(long, alias = "visibility-timeout", value_name = "TIME", value_parser = seconds)]
         timeout: Option<u32>,
-        /// Seconds to wait for a message, up to 60.
-        #[arg(long, value_name = "SECONDS", default_value_t = 0,
-              value_parser = clap::value_parser!(u32).range(..=60))]
+        /// How long to wait for a message, up to 60s.
+        #[arg(long, value_name = "TIME", default_value_t = 0, value_parser = seconds_within::<u32>(0..=60))]
         wait: u32,
         /// Key that identifies this request, so that a retry receives no additional messages.
         #[arg(long, value_name = "KEY")]
@@ -168,9 +173,8 @@ pub enum QueuesCommand {
     Redrive {
         /// Name of the dead-letter queue.
         queue: String,
-        /// Act only on these message IDs, without asking for confirmation.
-        #[arg(value_name = "ID")]
-        ids: Vec<String>,
+        #[command(flatten)]
+        subset: SubsetArgs,
         #[command(flatten)]
         confirm: ConfirmArgs,
         #[command(flatten)]
@@ -182,15 +186,33 @@ pub enum QueuesCommand {
     Retry {
         /// Queue in which the messages failed.
         queue: String,
+        #[command(flatten)]
+        subset: SubsetArgs,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Move messages to another queue or tube, except those in flight.
+    #[command(alias = "mv")]
+    Move {
+        /// Queue or tube that has the messages.
+        queue: String,
+        /// Queue or tube that receives them.
+        #[arg(long = "to", value_name = "QUEUE")]
+        target: String,
         /// Act only on these message IDs, without asking for confirmation.
-        #[arg(value_name = "ID")]
+        #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels"])]
         ids: Vec<String>,
+        #[command(flatten)]
+        filter: FilterArgs,
         #[command(flatten)]
         confirm: ConfirmArgs,
         #[command(flatten)]
         common: CommonArgs,
     },
     /// Delete messages, except those in flight.
+    #[command(alias = "clear")]
     Purge {
         /// Queue name.
         queue: String,
@@ -206,11 +228,32 @@ pub enum QueuesCommand {
     },
 }
 
+/// Arguments that restrict an action to some of the dead letters.
+#[derive(Debug, Args)]
+pub struct SubsetArgs {
+    /// Act only on these message IDs, without asking for confirmation.
+    #[arg(value_name = "ID")]
+    pub ids: Vec<String>,
+    /// Act only on the first N messages, without asking for confirmation.
+    #[arg(long, value_name = "N", conflicts_with = "ids",
+          value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub limit: Option<u32>,
+}
+
+fn range(text: &str) -> Result<Range, String> {
+    match seconds(text) {
+        Ok(3_600) => Ok(Range::Hour),
+        Ok(86_400) => Ok(Range::Day),
+        Ok(604_800) => Ok(Range::Week),
+        _ => Err("expected 1h, 24h or 7d".to_owned()),
+    }
+}
+
 /// Flags that filter messages.
 #[derive(Debug, Args)]
 pub struct FilterArgs {
-    /// Match only this state. Default: ready for `messages` and `jobs`; all states except in flight for `purge` and
-    /// `clear`.
+    /// Match only this state. Default: ready for `messages` and `jobs`; all states except in flight for `move`, `purge`
+    /// and `clear`.
     #[arg(long, value_enum)]
     pub state: Option<State>,
     /// Match only messages with this key.
@@ -229,7 +272,7 @@ pub enum State {
     /// Not yet due.
     Delayed,
     /// Delivered to a worker.
-    #[value(alias = "reserved")]
+    #[value(aliases = ["reserved", "in_flight"])]
     InFlight,
     /// Out of retries, or buried by a worker.
     #[value(alias = "buried")]
@@ -255,7 +298,8 @@ pub struct SendArgs {
     pub queue: String,
     /// Message body, as JSON. Default: standard input.
     pub message: Option<String>,
-    /// Send each line of standard input as a message.
+    /// Send each line of standard input as a message. A file is validated completely before anything is sent; from a
+    /// pipe that stays open, lines are sent as they arrive.
     #[arg(long, conflicts_with = "message")]
     pub lines: bool,
     /// Send the bytes unchanged, even if they are empty, not JSON or not UTF-8.

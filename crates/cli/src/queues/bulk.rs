@@ -1,22 +1,22 @@
-//! `trellis queues retry`, `redrive` and `purge`, and `trellis tubes clear`. Messages are selected first, so later
-//! arrivals are never affected.
+//! `trellis queues retry`, `redrive`, `move` and `purge`, and `trellis tubes clear`. Messages are selected first, so
+//! later arrivals are never affected.
 
 use std::io::{self, IsTerminal as _};
 
 use serde_json::json;
 use trellis_api::{
-    Code, Operation as _,
+    Code, Operation as _, Problem,
     bulk::{Action, NewSelection, Selection, Verb},
     messages::{Message, MessageState},
-    routes::{ActOnMessages, SelectMessages, ShowMessage},
-    search::Filter,
+    routes::{ActOnMessages, ListDeadLetters, ListMessages, SelectMessages, ShowMessage},
+    search::{DeadLetterQuery, Filter, MessageQuery},
 };
-use trellis_types::limits::ACTED_ON_MAX;
+use trellis_types::{TubeName, limits::ACTED_ON_MAX};
 
-use super::{args::FilterArgs, messages::table};
+use super::{args::{FilterArgs, SubsetArgs}, messages::table};
 use crate::{
     args::CommonArgs,
-    client::queue_name,
+    client::{Client, ClientError, queue_name},
     confirm::{ConfirmArgs, confirmed},
     exit::{Exit, Failure},
     output::{message_count, print},
@@ -24,11 +24,13 @@ use crate::{
 
 /// An action and its wording in the output.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BulkAction {
+pub(crate) struct BulkAction<'a> {
     verb: Verb,
+    /// The queue that receives moved messages.
+    target: Option<&'a str>,
     /// `delete 3 messages of emails`
     prefix: &'static str,
-    suffix: &'static str,
+    suffix: &'a str,
     /// `deleted: 3 messages`
     done: &'static str,
 }
@@ -36,6 +38,7 @@ pub(crate) struct BulkAction {
 /// `trellis queues retry`
 pub(crate) const RETRY: BulkAction = BulkAction {
     verb: Verb::Retry,
+    target: None,
     prefix: "retry",
     suffix: "",
     done: "retried",
@@ -44,6 +47,7 @@ pub(crate) const RETRY: BulkAction = BulkAction {
 /// `trellis queues redrive`
 pub(crate) const REDRIVE: BulkAction = BulkAction {
     verb: Verb::Redrive,
+    target: None,
     prefix: "return",
     suffix: " to their source queues",
     done: "returned",
@@ -52,6 +56,7 @@ pub(crate) const REDRIVE: BulkAction = BulkAction {
 /// `trellis queues purge`
 pub(crate) const PURGE: BulkAction = BulkAction {
     verb: Verb::Delete,
+    target: None,
     prefix: "delete",
     suffix: "",
     done: "deleted",
@@ -65,13 +70,50 @@ pub fn purge(
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
+    PURGE.apply(queue, ids, select(filter)?, confirm, common)
+}
+
+/// `trellis queues move`
+pub(super) fn move_to(
+    queue: &str,
+    target: &str,
+    ids: &[String],
+    filter: &FilterArgs,
+    confirm: &ConfirmArgs,
+    common: &CommonArgs,
+) -> Result<(), Failure> {
+    // The cluster would create a plain tube for a mistyped name.
+    match common.connect()?.queue(target) {
+        Ok(None) => return Err(ClientError::from(Problem::no_queue(target)).into()),
+        // A token may send to a queue that it cannot read.
+        Err(error) if !error.is(Code::NotAllowed) => return Err(error.into()),
+        _ => {}
+    }
+    let action = BulkAction {
+        verb: Verb::Move,
+        target: Some(target),
+        prefix: "move",
+        suffix: &format!(" to {target}"),
+        done: "moved",
+    };
+    action.apply(queue, ids, select(filter)?, confirm, common)
+}
+
+fn select(filter: &FilterArgs) -> Result<NewSelection, Failure> {
     let (state, filter) = (filter.state(), filter.conditions()?);
-    let selection = NewSelection {
+    Ok(NewSelection {
         state,
         all: filter.is_empty(),
         filter,
-    };
-    PURGE.apply(queue, ids, selection, confirm, common)
+    })
+}
+
+/// The error of an action that takes several requests.
+fn stopped(error: ClientError, done: u64, total: u64) -> Failure {
+    match done > 0 || error.is_uncertain() {
+        true => error.failure.context(format!("stopped after at least {done} of {}", message_count(total))),
+        false => error.failure,
+    }
 }
 
 pub(super) fn select_all(state: Option<MessageState>) -> NewSelection {
@@ -82,9 +124,76 @@ pub(super) fn select_all(state: Option<MessageState>) -> NewSelection {
     }
 }
 
-impl BulkAction {
+impl BulkAction<'_> {
+    /// `trellis queues retry` and `redrive`
+    pub(super) fn apply_to_dead(
+        self,
+        queue: &str,
+        subset: &SubsetArgs,
+        confirm: &ConfirmArgs,
+        common: &CommonArgs,
+    ) -> Result<(), Failure> {
+        let Some(limit) = subset.limit else {
+            let state = (self.verb == Verb::Retry).then_some(MessageState::Dead);
+            return self.apply(queue, &subset.ids, select_all(state), confirm, common);
+        };
+        let (client, name) = (common.connect()?, queue_name(queue)?);
+        let ids = self.first_dead_letters(&client, &name, limit as usize)?;
+        let total = ids.len() as u64;
+        if confirm.dry_run {
+            print(&match common.json {
+                true => format!("{}\n", json!({ "count": total })),
+                false => format!("would {} {} of {queue}{}\n", self.prefix, message_count(total), self.suffix),
+            });
+            return Ok(());
+        }
+        let mut done = 0;
+        for ids in ids.chunks(ACTED_ON_MAX) {
+            let request = ActOnMessages::request(name.clone(), self.body(Some(ids.to_vec()), None));
+            let progress = client.call(&request).map_err(|error| stopped(error, done, total))?;
+            done += progress.parse()?.done;
+        }
+        self.report(done, total, common);
+        Ok(())
+    }
+
+    /// The IDs of up to `limit` messages that the action applies to.
+    fn first_dead_letters(self, client: &Client, name: &TubeName, limit: usize) -> Result<Vec<String>, Failure> {
+        let states: &[_] = match self.verb {
+            Verb::Retry => &[None],
+            _ => &[MessageState::Ready, MessageState::Delayed, MessageState::Dead].map(Some),
+        };
+        let mut ids = Vec::new();
+        for &state in states {
+            let mut query = MessageQuery { state, ..MessageQuery::default() };
+            while ids.len() < limit {
+                let page = match state {
+                    None => {
+                        let request = ListDeadLetters::request(name.clone(), ());
+                        client.call(&request.with_query(DeadLetterQuery(query.clone())))?
+                    }
+                    Some(_) => client.call(&ListMessages::request(name.clone(), ()).with_query(query.clone()))?,
+                }
+                .parse()?;
+                let eligible = page.messages.into_iter().filter(|it| self.applies_to(it));
+                ids.extend(eligible.map(|message| message.id));
+                query.cursor = page.next;
+                if query.cursor.is_none() {
+                    break;
+                }
+            }
+        }
+        ids.truncate(limit);
+        Ok(ids)
+    }
+
+    fn applies_to(self, message: &Message) -> bool {
+        let is_in_flight = message.lease_ends_in_ms.is_some();
+        !is_in_flight && (self.verb != Verb::Redrive || message.died.is_some())
+    }
+
     /// Applies the action to `ids`, or to `selection` if there are none.
-    pub(super) fn apply(
+    fn apply(
         self,
         queue: &str,
         ids: &[String],
@@ -104,7 +213,7 @@ impl BulkAction {
             selection,
             ids,
             all: false,
-            to: None,
+            to: self.target.map(str::to_owned),
             in_flight: false,
         }
     }
@@ -141,9 +250,7 @@ impl BulkAction {
                 Err(error) if error.is(Code::MessageNotFound) => continue,
                 result => result?.parse()?,
             };
-            let is_in_flight = message.lease_ends_in_ms.is_some();
-            let applies = !is_in_flight && (self.verb != Verb::Redrive || message.died.is_some());
-            if applies && affected.iter().all(|other| other.id != message.id) {
+            if self.applies_to(&message) && affected.iter().all(|other| other.id != message.id) {
                 affected.push(message);
             }
         }
@@ -208,12 +315,7 @@ impl BulkAction {
         loop {
             let body = self.body(None, Some(selection.clone()));
             let progress = client.call(&ActOnMessages::request(name.clone(), body));
-            let progress = progress.map_err(|error| match done > 0 || error.is_uncertain() {
-                true => error
-                    .failure
-                    .context(format!("stopped after at least {done} of {messages}")),
-                false => error.failure,
-            })?;
+            let progress = progress.map_err(|error| stopped(error, done, count))?;
             let progress = progress.parse()?;
             done += progress.done;
             match progress.selection {

@@ -5,16 +5,19 @@ mod bulk;
 mod configure;
 mod delete;
 mod delivery;
+mod history;
+mod input;
 mod messages;
 mod overview;
 mod send;
 mod settings;
 
-use trellis_api::{delivery::Pull, messages::MessageState};
+use trellis_api::delivery::Pull;
 
 pub use args::{FilterArgs, PageArgs, QueuesCommand};
 pub use bulk::purge;
 pub use messages::list as messages;
+pub(crate) use overview::all_queues;
 pub use overview::backlog;
 
 use crate::exit::Failure;
@@ -40,7 +43,10 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             confirm,
             api,
         } => delete::delete(&queue, &confirm, &api),
-        QueuesCommand::Stats { queue, common } => overview::stats(&queue, &common),
+        QueuesCommand::Stats { queue, range, common } => match range {
+            Some(range) => history::show(&queue, range, &common),
+            None => overview::stats(&queue, &common),
+        },
         QueuesCommand::Pause { queue, time, api } => overview::pause(&queue, time, &api),
         QueuesCommand::Resume { queue, api } => overview::resume(&queue, &api),
         QueuesCommand::Messages {
@@ -82,21 +88,9 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             page,
             common,
         } => messages::dead_letters(&queue, &page, &common),
-        QueuesCommand::Redrive {
-            queue,
-            ids,
-            confirm,
-            common,
-        } => bulk::REDRIVE.apply(&queue, &ids, bulk::select_all(None), &confirm, &common),
-        QueuesCommand::Retry {
-            queue,
-            ids,
-            confirm,
-            common,
-        } => {
-            let dead = bulk::select_all(Some(MessageState::Dead));
-            bulk::RETRY.apply(&queue, &ids, dead, &confirm, &common)
-        }
+        QueuesCommand::Redrive { queue, subset, confirm, common } => bulk::REDRIVE.apply_to_dead(&queue, &subset, &confirm, &common),
+        QueuesCommand::Retry { queue, subset, confirm, common } => bulk::RETRY.apply_to_dead(&queue, &subset, &confirm, &common),
+        QueuesCommand::Move { queue, target, ids, filter, confirm, common } => bulk::move_to(&queue, &target, &ids, &filter, &confirm, &common),
         QueuesCommand::Purge {
             queue,
             ids,

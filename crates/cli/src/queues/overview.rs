@@ -1,6 +1,7 @@
 //! `trellis queues list`, `stats`, `pause` and `resume`.
 
-use serde_json::json;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use trellis_api::{
     Operation as _,
     queues::{Pause, Queue, QueueQuery, QueueSummary},
@@ -12,7 +13,8 @@ use super::settings::{format_settings, retry_summary};
 use crate::{
     args::{ApiArgs, CommonArgs},
     client::{Client, queue_name},
-    exit::Failure,
+    exit::{Exit, Failure},
+    outgoing::describe_consumer,
     output::{
         duration, print,
         table::{QueueRow, queue_table},
@@ -20,7 +22,16 @@ use crate::{
 };
 
 /// Reads all pages of the queues and tubes whose names start with `prefix`.
-pub(super) fn all_queues(client: &Client, prefix: &str) -> Result<Vec<QueueSummary>, Failure> {
+pub(crate) fn all_queues(client: &Client, prefix: &str) -> Result<Vec<QueueSummary>, Failure> {
+    read_pages(client, prefix)
+}
+
+fn read_pages<T: DeserializeOwned>(client: &Client, prefix: &str) -> Result<Vec<T>, Failure> {
+    #[derive(Deserialize)]
+    struct Page<T> {
+        queues: Vec<T>,
+        next: Option<String>,
+    }
     let (mut queues, mut next) = (Vec::new(), Some(String::new()));
     while let Some(cursor) = next {
         let query = QueueQuery {
@@ -28,13 +39,26 @@ pub(super) fn all_queues(client: &Client, prefix: &str) -> Result<Vec<QueueSumma
             cursor,
             ..QueueQuery::default()
         };
-        let page = client
+        let page: Page<T> = client
             .call(&ListQueues::request((), ()).with_query(query))?
-            .parse()?;
+            .parse_as()?;
         queues.extend(page.queues);
         next = page.next;
     }
     Ok(queues)
+}
+
+/// The existing tubes and queues that match `PREFIX*`, or the given name if it is not a pattern.
+fn expand(client: &Client, pattern: &str) -> Result<Vec<String>, Failure> {
+    let Some(prefix) = pattern.strip_suffix('*') else {
+        return Ok(vec![pattern.to_owned()]);
+    };
+    let queues = all_queues(client, prefix)?;
+    if queues.is_empty() {
+        let reason = format!("no tube or queue name starts with {prefix:?}");
+        return Err(Failure::new(Exit::Failed, reason));
+    }
+    Ok(queues.into_iter().map(|queue| queue.name).collect())
 }
 
 /// The number of messages in all states.
@@ -44,7 +68,15 @@ pub fn backlog(queue: &Queue) -> u64 {
 
 /// `trellis queues list`
 pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
-    let mut queues = all_queues(&common.connect()?, prefix)?;
+    let client = common.connect()?;
+    if common.json {
+        // Untyped, to keep the fields of later releases.
+        let mut queues: Vec<Value> = read_pages(&client, prefix)?;
+        queues.retain(|queue| queue["managed"] == true);
+        print(&format!("{:#}\n", json!({ "queues": queues })));
+        return Ok(());
+    }
+    let mut queues = all_queues(&client, prefix)?;
     queues.retain(|queue| queue.managed);
     let rows = queues.iter().map(|queue| QueueRow {
         name: &queue.name,
@@ -58,10 +90,7 @@ pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
         oldest_age_s: queue.oldest_age_s,
         is_paused: queue.pause_left_s > 0,
     });
-    print(&match common.json {
-        true => format!("{:#}\n", json!({ "queues": queues })),
-        false => queue_table("queue", &rows.collect::<Vec<_>>()),
-    });
+    print(&queue_table("queue", &rows.collect::<Vec<_>>()));
     Ok(())
 }
 
@@ -90,6 +119,7 @@ fn format_stats(stats: Stats) -> String {
         ", waiting {}, pause left {} s\n",
         queue.waiting, queue.pause_left_s
     );
+    text.extend(queue.consumer.as_ref().map(describe_consumer));
     if let Some(rates) = stats.per_minute {
         let rates = [
             ("sent", rates.sent),
@@ -124,23 +154,25 @@ fn format_stats(stats: Stats) -> String {
 }
 
 /// `trellis queues pause`
-pub(super) fn pause(queue: &str, for_s: Option<u32>, args: &ApiArgs) -> Result<(), Failure> {
-    args.connect()?
-        .call(&PauseQueue::request(queue_name(queue)?, Pause { for_s }))?;
+pub(super) fn pause(pattern: &str, for_s: Option<u32>, args: &ApiArgs) -> Result<(), Failure> {
+    let client = args.connect()?;
     let end = match for_s {
         Some(seconds) => format!("for {}", duration(seconds.into())),
         None => "until `trellis queues resume`".to_owned(),
     };
-    print(&format!(
-        "{queue} is paused {end}; messages can still be sent\n"
-    ));
+    for queue in expand(&client, pattern)? {
+        client.call(&PauseQueue::request(queue_name(&queue)?, Pause { for_s }))?;
+        print(&format!("{queue} is paused {end}; messages can still be sent\n"));
+    }
     Ok(())
 }
 
 /// `trellis queues resume`
-pub(super) fn resume(queue: &str, args: &ApiArgs) -> Result<(), Failure> {
-    args.connect()?
-        .call(&ResumeQueue::request(queue_name(queue)?, ()))?;
-    print(&format!("{queue} is resumed\n"));
+pub(super) fn resume(pattern: &str, args: &ApiArgs) -> Result<(), Failure> {
+    let client = args.connect()?;
+    for queue in expand(&client, pattern)? {
+        client.call(&ResumeQueue::request(queue_name(&queue)?, ()))?;
+        print(&format!("{queue} is resumed\n"));
+    }
     Ok(())
 }

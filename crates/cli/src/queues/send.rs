@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     io::{self, Read as _},
-    sync::atomic::Ordering,
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -19,7 +19,7 @@ use trellis_types::{
     limits::{BATCH_OF_MESSAGES_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES_PER_COMMAND_MAX},
 };
 
-use super::args::{SendArgs, parse_labels};
+use super::{args::{SendArgs, parse_labels}, input::Input};
 use crate::{
     client::{Client, ClientError, Response, queue_name},
     decode::decode,
@@ -40,14 +40,15 @@ struct Body<'a> {
 /// `trellis queues send`
 pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
     let mut sender = Sender::new(args)?;
-    let invalid =
-        |reason: &dyn fmt::Display| Failure::new(Exit::Usage, format!("standard input: {reason}"));
+    if args.lines {
+        return sender.stream(Input::stdin());
+    }
     let mut bytes = args.message.clone().unwrap_or_default().into_bytes();
     if args.message.is_none() {
         io::stdin()
             .lock()
             .read_to_end(&mut bytes)
-            .map_err(|error| invalid(&error))?;
+            .map_err(invalid_input)?;
     }
     if args.raw {
         return sender.one(Body {
@@ -56,18 +57,16 @@ pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
             json: None,
         });
     }
-    let hint = |failure: Failure| match args.lines {
-        true => failure.context("nothing was sent"),
-        false => Failure::new(
-            failure.exit,
-            format!("{}; use --raw to send arbitrary bytes", failure.message),
-        ),
+    let hint = |failure: Failure| {
+        let reason = format!("{}; use --raw to send arbitrary bytes", failure.message);
+        Failure::new(failure.exit, reason)
     };
-    let text = decode(&bytes).map_err(|reason| hint(invalid(&reason)))?;
-    if !args.lines {
-        return sender.one(Body::json(&text, 1).map_err(hint)?);
-    }
-    sender.lines(&lines(&text).map_err(hint)?)
+    let text = decode(&bytes).map_err(invalid_input).map_err(hint)?;
+    sender.one(Body::json(&text, 1).map_err(hint)?)
+}
+
+fn invalid_input(reason: impl fmt::Display) -> Failure {
+    Failure::new(Exit::Usage, format!("standard input: {reason}"))
 }
 
 impl<'a> Body<'a> {
@@ -108,9 +107,9 @@ impl<'a> Body<'a> {
     }
 }
 
-/// Validates all lines before the first is sent.
-fn lines(text: &str) -> Result<Vec<Body<'_>>, Failure> {
-    let lines = (1..)
+/// Validates a block whose first line has the number `first`.
+fn lines(text: &str, first: usize) -> Result<Vec<Body<'_>>, Failure> {
+    let lines = (first..)
         .zip(text.lines())
         .filter(|(_, text)| !text.trim().is_empty());
     let bodies = lines.map(|(line, text)| {
@@ -159,15 +158,40 @@ impl<'a> Sender<'a> {
         self.args.common.print(&response, format_ids)
     }
 
-    /// Sends in batches. An error accounts for every line, so that the user can send the rest.
-    fn lines(&mut self, bodies: &[Body<'_>]) -> Result<(), Failure> {
+    fn stream(&mut self, mut input: Input) -> Result<(), Failure> {
         let stop = interrupt_flag()?;
+        let (mut sent, mut first) = (0, 1);
+        while !input.has_ended {
+            let unsent = |failure: Failure| match sent {
+                0 => failure.context("nothing was sent"),
+                _ => failure.context(format!("sent {}; nothing was sent from line {first} on", message_count(sent as u64))),
+            };
+            let block = input.next_block().map_err(invalid_input).map_err(unsent)?;
+            // Ctrl-C also ends the producer, possibly in the middle of a line.
+            if stop.load(Ordering::SeqCst) {
+                return Err(unsent(Failure::new(Exit::Temporary, "interrupted")));
+            }
+            let text = decode(&block).map_err(invalid_input).map_err(unsent)?;
+            let bodies = lines(&text, first).map_err(unsent)?;
+            self.lines(&bodies, sent, &stop)?;
+            sent += bodies.len();
+            first += text.lines().count();
+        }
+        if !self.args.common.json {
+            print(&format!("sent: {}\n", message_count(sent as u64)));
+        }
+        Ok(())
+    }
+
+    /// Sends a block in batches. An error accounts for every line, so that the user can send the rest.
+    fn lines(&mut self, bodies: &[Body<'_>], earlier: usize, stop: &AtomicBool) -> Result<(), Failure> {
+        let total = earlier + bodies.len();
         let mut rest = bodies;
         while let Some(first) = rest.first() {
             let (batch, later) = rest.split_at(batch_len(rest));
             let (first, last) = (first.line, batch[batch.len() - 1].line);
-            let sent = bodies.len() - rest.len();
-            let progress = |sent| format!("sent {sent} of {}", message_count(bodies.len() as u64));
+            let sent = total - rest.len();
+            let progress = |sent| format!("sent {sent} of {}", message_count(total as u64));
             let unsent = format!("{}; nothing was sent from line {first} on", progress(sent));
             if stop.load(Ordering::SeqCst) {
                 return Err(Failure::new(Exit::Temporary, "interrupted").context(unsent));
@@ -203,9 +227,6 @@ impl<'a> Sender<'a> {
                 return Err(Failure::new(Exit::Failed, code).context(reason));
             }
             rest = later;
-        }
-        if !self.args.common.json {
-            print(&format!("sent: {}\n", message_count(bodies.len() as u64)));
         }
         Ok(())
     }
@@ -312,16 +333,16 @@ mod tests {
     #[test]
     fn misplaced_line_breaks_are_named() {
         for (text, hint) in [("[\n1]", "per line"), ("{}\r{}", "not CR")] {
-            let reason = lines(text).expect_err("no JSON").message;
+            let reason = lines(text, 1).expect_err("no JSON").message;
             assert!(reason.contains(hint), "{reason}");
         }
     }
 
     #[test]
     fn unquoted_text_gets_a_quoting_hint() {
-        let reason = lines("1\n\nhello").expect_err("no JSON").message;
+        let reason = lines("1\n\nhello", 1).expect_err("no JSON").message;
         assert!(
-            reason.starts_with("line 3: the message is no JSON"),
+            reason.starts_with("line 3: the message is not valid JSON"),
             "{reason}"
         );
         assert!(reason.contains(r#"'"hello"'"#), "{reason}");

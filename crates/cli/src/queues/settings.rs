@@ -10,7 +10,7 @@ use trellis_api::{
 use crate::{
     client::ClientError,
     output::{duration, json::plain_text},
-    units::{Limit, age, limit, rate, seconds},
+    units::{Limit, age, limit, rate, seconds, size},
 };
 
 /// The number of retry delays listed before the ellipsis.
@@ -43,7 +43,7 @@ pub struct SettingsArgs {
     #[arg(long, value_enum, value_name = "END")]
     exhausted: Option<Exhausted>,
     /// Visibility timeout for HTTP workers that do not request their own: seconds, or 5m, 2h. Default: 30.
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    #[arg(long, alias = "visibility-timeout", value_name = "TIME", value_parser = seconds)]
     processing_timeout: Option<u32>,
     /// Discard messages that wait longer than this: seconds, or 2h, 7d. Default: `unlimited`.
     #[arg(long, value_name = "TIME", value_parser = age)]
@@ -51,8 +51,8 @@ pub struct SettingsArgs {
     /// Maximum number of messages, above which sends are refused. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
     max_messages: Option<Limit<u64>>,
-    /// Maximum total size of the bodies in bytes, above which sends are refused. Default: `unlimited`.
-    #[arg(long, value_name = "BYTES", value_parser = limit)]
+    /// Maximum total size of the bodies, such as 10MiB, above which sends are refused. Default: `unlimited`.
+    #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Limit<u64>>,
     /// Daily quota of sends, deliveries and settlements, above which sends are refused. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
@@ -60,7 +60,7 @@ pub struct SettingsArgs {
     /// Maximum number of messages in flight. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
     concurrency: Option<Limit<u64>>,
-    /// Delivery rate limit, such as 10/s or 500/1h. Default: `unlimited`.
+    /// Delivery rate limit, such as 10/s or 100/min. Default: `unlimited`.
     #[arg(long, value_name = "N/TIME", value_parser = rate)]
     rate: Option<Limit<Rate>>,
     /// Maximum number of messages in flight per key. Default: `unlimited`.
@@ -81,9 +81,9 @@ pub struct SettingsArgs {
 /// Values of `--exhausted`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Exhausted {
-    /// They are laid aside, until `retry` or beanstalkd's `kick`.
+    /// Keep them until `retry` or beanstalkd's `kick`.
     Bury,
-    /// They are gone, and counted.
+    /// Discard and count them.
     Drop,
 }
 

@@ -1,5 +1,7 @@
 //! `trellis worker`: runs a command for each message. The body is its standard input; its exit code is the outcome.
 
+mod process;
+mod retry;
 mod script;
 mod shutdown;
 
@@ -21,10 +23,12 @@ use trellis_api::{
 use trellis_types::TubeName;
 
 use crate::{
-    client::{ClientError, Credentials, Failover},
+    args::ApiArgs,
+    client::{Client, ClientError},
     exit::{Exit, Failure},
-    units::seconds,
+    units::{Limit, age},
 };
+use retry::call_with_retries;
 use script::{Outcome, Script};
 use shutdown::Shutdown;
 
@@ -33,6 +37,8 @@ const LEASE_SECONDS: u32 = 60;
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_SECONDS as u64 / 3);
 /// The long-poll time, which bounds how long an idle worker takes to shut down.
 const WAIT_SECONDS: u32 = 5;
+/// Longer than the long poll, but short enough to settle on another node before the lease expires.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of `trellis worker`.
 #[derive(Debug, Args)]
@@ -42,35 +48,30 @@ pub struct WorkerArgs {
     queues: Vec<String>,
     /// Command to run with `sh -c` for each message. It reads the body from standard input, with TRELLIS_QUEUE,
     /// TRELLIS_MESSAGE_ID and TRELLIS_ATTEMPT set. Exit code 0 acknowledges the message; any other reports a failure.
+    /// It inherits the worker's environment, including TRELLIS_TOKEN.
     #[arg(long, value_name = "COMMAND")]
     exec: String,
     /// Maximum number of concurrent commands per queue.
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u16).range(1..=100))]
     concurrency: u16,
-    /// Time after which a command is terminated and counts as failed: seconds, or 5m, 2h.
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds)]
-    time_limit: u32,
-    /// HTTP API endpoints of one or more nodes, separated by commas. If one does not respond, the next is used.
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        env = "TRELLIS_API",
-        default_value = "127.0.0.1:11303"
-    )]
-    api: String,
+    /// Time after which a command counts as failed and gets SIGTERM, followed by SIGKILL after 5 seconds. 0 means no
+    /// limit.
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = age)]
+    time_limit: Limit<u32>,
     #[command(flatten)]
-    credentials: Credentials,
+    endpoint: ApiArgs,
 }
 
 /// Runs until SIGTERM, SIGINT or SIGHUP, then lets running commands finish. A second signal kills them and releases
 /// their messages.
 pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
-    let cluster = Arc::new(Failover::new(&args.api, &args.credentials)?);
+    let cluster = Arc::new(args.endpoint.connect_with_timeout(READ_TIMEOUT)?);
     let queues = args.queues.iter().map(|name| check_queue(&cluster, name));
     let queues = queues.collect::<Result<Vec<_>, _>>()?;
     let shutdown = Arc::new(Shutdown::default());
     shutdown.listen()?;
+    let limit = args.time_limit.filter(|seconds| *seconds > 0);
     let (sender, failures) = mpsc::channel();
     let workers: Vec<_> = queues
         .iter()
@@ -81,7 +82,7 @@ pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
                 cluster: cluster.clone(),
                 script: Script {
                     command: args.exec.clone(),
-                    limit: Duration::from_secs(args.time_limit.into()),
+                    limit: limit.map(|seconds| Duration::from_secs(seconds.into())),
                 },
                 shutdown: shutdown.clone(),
             };
@@ -114,11 +115,13 @@ pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
 }
 
 /// Fails if the queue does not exist or no node responds.
-fn check_queue(cluster: &Failover, name: &str) -> Result<TubeName, ClientError> {
+fn check_queue(cluster: &Client, name: &str) -> Result<TubeName, ClientError> {
     let name = parse_queue("queue", name)?;
-    match cluster.call_any(&ShowQueue::request(name.clone(), ())) {
+    match cluster.call(&ShowQueue::request(name.clone(), ())) {
         // A consume-only token cannot read the queue. The first pull checks that it exists.
         Err(error) if error.is(Code::NotAllowed) => Ok(name),
+        // Something responds at this address, so it is probably right and the outage temporary.
+        Err(error) if error.is_transient() && error.failure.exit != Exit::Unreachable => Ok(name),
         result => result.map(|_| name),
     }
 }
@@ -126,7 +129,7 @@ fn check_queue(cluster: &Failover, name: &str) -> Result<TubeName, ClientError> 
 /// Processes one message at a time.
 struct Worker {
     queue: TubeName,
-    cluster: Arc<Failover>,
+    cluster: Arc<Client>,
     script: Script,
     shutdown: Arc<Shutdown>,
 }
@@ -151,10 +154,7 @@ impl Worker {
         request.query.encoding = Encoding::Base64;
         // With an idempotency key, a retry on any node returns the same message.
         let key = format!("worker-{:032x}", rand::random::<u128>());
-        let call = |key| {
-            self.cluster
-                .call_with_retries(&request, key, || self.shutdown.is_draining())
-        };
+        let call = |key| call_with_retries(&self.cluster, &request, key, || self.shutdown.is_draining());
         let response = match call(Some(&key)) {
             // A full cluster cannot store keys, and only workers free memory. If this response is lost, the message
             // waits until its lease expires.
@@ -204,7 +204,7 @@ impl Worker {
         }
         // Retried even during shutdown, so that finished work is not repeated. Settling is idempotent.
         let request = SettleMessages::request(self.queue.clone(), settle);
-        self.cluster.call_with_retries(&request, None, || false)?;
+        call_with_retries(&self.cluster, &request, None, || false)?;
         Ok(())
     }
 
@@ -215,7 +215,7 @@ impl Worker {
             lease_id: lease_id.clone(),
             timeout_s: Some(LEASE_SECONDS),
         });
-        let Ok(Ok(settled)) = self.cluster.call_once(&request).map(|it| it.parse()) else {
+        let Ok(Ok(settled)) = self.cluster.call(&request).map(|it| it.parse()) else {
             return true;
         };
         settled

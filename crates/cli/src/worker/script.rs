@@ -2,8 +2,7 @@
 
 use std::{
     io::{self, Read, Write},
-    os::unix::process::CommandExt,
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Command, ExitStatus, Stdio},
     sync::{Arc, Mutex, PoisonError},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -11,17 +10,20 @@ use std::{
 
 use base64::{DecodeError, Engine as _, engine::general_purpose::STANDARD};
 use trellis_api::messages::Message;
+use trellis_types::limits::ERROR_BYTES_MAX;
 
-use super::shutdown::Shutdown;
+use super::{process::ProcessGroup, shutdown::Shutdown};
 
-/// How much of the end of standard error is stored with a failed message.
-const ERROR_BYTES: usize = 200;
+/// The time between SIGTERM and SIGKILL when the time limit is reached.
+const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
+/// The same if another worker may already have the message, or the operator is waiting.
+const ABORT_GRACE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A shell command and its time limit.
 pub(super) struct Script {
     pub(super) command: String,
-    pub(super) limit: Duration,
+    pub(super) limit: Option<Duration>,
 }
 
 /// The result of a run.
@@ -51,20 +53,19 @@ impl Script {
             Ok(body) => body,
             Err(error) => return Outcome::Failed(format!("cannot read the body: {error}")),
         };
-        let spawned = Command::new("sh")
+        let mut command = Command::new("sh");
+        command
             .args(["-c", &self.command])
             .env("TRELLIS_QUEUE", queue)
             .env("TRELLIS_MESSAGE_ID", &message.id)
             .env("TRELLIS_ATTEMPT", message.attempt.to_string())
             .stdin(Stdio::piped())
-            .stderr(Stdio::piped())
-            // A separate process group allows killing its descendants too.
-            .process_group(0)
-            .spawn();
-        let mut child = match spawned {
-            Ok(child) => child,
+            .stderr(Stdio::piped());
+        let mut group = match ProcessGroup::spawn(&mut command) {
+            Ok(group) => group,
             Err(error) => return Outcome::Failed(format!("cannot start sh: {error}")),
         };
+        let child = &mut group.leader;
         let writer = child.stdin.take().map(|mut stdin| {
             // A command need not read its input, so a closed pipe is not an error.
             thread::spawn(move || drop(stdin.write_all(&body)))
@@ -80,8 +81,8 @@ impl Script {
             if shutdown.is_aborting() {
                 break Err(Outcome::Stopped);
             }
-            if started.elapsed() >= self.limit {
-                let limit = self.limit.as_secs();
+            if let Some(limit) = self.limit.filter(|limit| started.elapsed() >= *limit) {
+                let limit = limit.as_secs();
                 break Err(Outcome::Failed(format!("timed out after {limit} s")));
             }
             if renewed.elapsed() >= renew_interval {
@@ -92,8 +93,10 @@ impl Script {
             }
             thread::sleep(POLL_INTERVAL);
         };
-        if result.is_err() {
-            kill_group(&mut child);
+        match result {
+            Ok(_) => {}
+            Err(Outcome::Failed(_)) => group.terminate(TIMEOUT_GRACE),
+            Err(_) => group.terminate(ABORT_GRACE),
         }
         drop(writer);
         match result {
@@ -116,17 +119,6 @@ fn body_bytes(message: &Message) -> Result<Vec<u8>, DecodeError> {
     }
 }
 
-/// Kills the command and its descendants.
-fn kill_group(child: &mut Child) {
-    if let Ok(id) = i32::try_from(child.id())
-        && let Some(group) = rustix::process::Pid::from_raw(id)
-    {
-        // It may already have exited.
-        let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
-    }
-    let _ = child.wait();
-}
-
 /// The end of what a command has written to standard error.
 struct StderrTail {
     last: Arc<Mutex<Vec<u8>>>,
@@ -143,7 +135,7 @@ fn capture(mut stderr: impl Read + Send + 'static) -> StderrTail {
             let _ = io::stderr().write_all(&buffer[..count]);
             let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
             kept.extend_from_slice(&buffer[..count]);
-            let surplus = kept.len().saturating_sub(ERROR_BYTES);
+            let surplus = kept.len().saturating_sub(ERROR_BYTES_MAX);
             kept.drain(..surplus);
         }
     });
@@ -164,13 +156,16 @@ impl StderrTail {
     }
 }
 
+/// Fits the length that the cluster stores, which would otherwise cut off the last and most useful line.
 fn failure_text(status: ExitStatus, tail: &[u8]) -> String {
     let tail = String::from_utf8_lossy(tail);
     let tail = tail.trim_start_matches('\u{fffd}').trim();
-    match tail.is_empty() {
-        true => status.to_string(),
-        false => format!("{status}: {tail}"),
+    if tail.is_empty() {
+        return status.to_string();
     }
+    let prefix = format!("{status}: ");
+    let surplus = (prefix.len() + tail.len()).saturating_sub(ERROR_BYTES_MAX);
+    prefix + &tail[tail.ceil_char_boundary(surplus)..]
 }
 
 #[cfg(test)]
@@ -198,7 +193,7 @@ mod tests {
     fn run(command: &str, seconds: u64, renew: impl Fn() -> bool) -> Outcome {
         let script = Script {
             command: command.to_owned(),
-            limit: Duration::from_secs(seconds),
+            limit: Some(Duration::from_secs(seconds)),
         };
         let renew_interval = Duration::from_millis(50);
         script.run(
@@ -227,6 +222,16 @@ mod tests {
         let outcome = run("sleep 60 & sleep 60", 1, || true);
         assert_eq!(outcome, Outcome::Failed("timed out after 1 s".to_owned()));
         assert!(started.elapsed() < Duration::from_secs(30));
+    }
+
+    #[test]
+    fn the_error_keeps_the_end_of_a_long_output() {
+        let command = "for n in $(seq 100); do printf ää; done >&2; echo KeyError >&2; exit 1";
+        let Outcome::Failed(error) = run(command, 10, || true) else {
+            panic!("the command must fail");
+        };
+        assert!(error.len() <= ERROR_BYTES_MAX, "{error}");
+        assert!(error.starts_with("exit status: 1: ä") && error.ends_with("äKeyError"));
     }
 
     #[test]

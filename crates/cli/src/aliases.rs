@@ -1,0 +1,78 @@
+//! Command lines that other queue services spell differently, where a clap alias cannot express the difference.
+
+use std::ffi::OsString;
+
+/// Translates a command line, including the program name. Call it only after clap has rejected the original, so that
+/// no valid line changes its meaning: `queues dead-letters retry` lists the dead letters of a queue named `retry`.
+pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
+    let words: Option<Vec<&str>> = arguments.iter().map(|word| word.to_str()).collect();
+    let words = words?;
+    let (program, words) = words.split_first()?;
+    let ["queues" | "queue", words @ ..] = words else {
+        return None;
+    };
+    let has = |flag: &str| words.iter().any(|it| it.split('=').next() == Some(flag));
+    let (command, rest, dropped): (&[&str], _, _) = match words {
+        ["consumer", "rotate-secret", rest @ ..] => match has("--overlap") {
+            true => (&["webhooks", "rotate-secret"], rest, None),
+            // There, the old secret stops signing immediately.
+            false => (&["webhooks", "rotate-secret", "--overlap=0"], rest, None),
+        },
+        ["consumer", rest @ ..] if has("--pull") => (&["webhooks", "remove"], rest, Some("--pull")),
+        ["consumer", rest @ ..] => (&["webhooks", "set"], rest, None),
+        ["ack", rest @ ..] if has("--retry") => (&["queues", "fail"], rest, Some("--retry")),
+        ["dead-letters", "retry", rest @ ..] => (&["queues", "retry"], rest, None),
+        ["dead-letters", "purge", rest @ ..] => (&["queues", "purge", "--state=dead"], rest, None),
+        ["create" | "set", ..] => (&["queues"], words, None),
+        _ => return None,
+    };
+    let mut line = vec![(*program).to_owned()];
+    for word in command.iter().chain(rest) {
+        match (line.last_mut(), *word) {
+            (Some(flag), "true" | "false") if SWITCHES.contains(&flag.as_str()) => {
+                flag.extend(["=", word]);
+            }
+            _ if dropped == Some(word) => {}
+            _ => line.push((*word).to_owned()),
+        }
+    }
+    Some(line)
+}
+
+/// Flags whose value is optional, so that clap takes it only after `=`.
+const SWITCHES: [&str; 3] = ["--closed", "--per-key-ordered", "--per-key-fair"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_spellings_become_native_commands() {
+        let translated = |line: &str| {
+            let words: Vec<OsString> = format!("trellis {line}")
+                .split(' ')
+                .map(Into::into)
+                .collect();
+            translate(&words).map(|words| words[1..].join(" "))
+        };
+        for (typed, native) in [
+            ("queues consumer q --url U", "webhooks set q --url U"),
+            ("queues consumer q --pull", "webhooks remove q"),
+            (
+                "queues consumer rotate-secret q",
+                "webhooks rotate-secret --overlap=0 q",
+            ),
+            (
+                "queues consumer rotate-secret q --overlap=1h",
+                "webhooks rotate-secret q --overlap=1h",
+            ),
+            ("queues ack q 1.1 --retry", "queues fail q 1.1"),
+            ("queues dead-letters retry q", "queues retry q"),
+            ("queues dead-letters purge q", "queues purge --state=dead q"),
+            ("queues set q --closed false", "queues set q --closed=false"),
+        ] {
+            assert_eq!(translated(typed).as_deref(), Some(native));
+        }
+        assert_eq!(translated("queues ack q"), None);
+    }
+}

@@ -1,0 +1,119 @@
+//! Converts a `[[queues.consumers]]` table to the API's settings and consumer.
+
+use serde_json::{Map, Value, json};
+use trellis_api::{
+    Problem,
+    consumer::NewConsumer,
+    settings::{ChangedSettings, Settings, setting_names},
+};
+
+use super::source::Entry;
+use crate::{
+    client::ClientError,
+    exit::Failure,
+    preflight::parse_body,
+    units::{self, UNLIMITED},
+};
+
+/// The key of the consumer among the settings of a queue.
+pub(super) const CONSUMER: &str = "consumer";
+
+/// Keys that belong to the consumer rather than to the queue's settings.
+const CONSUMER_KEYS: [&str; 5] = ["kind", "url", "outage_grace_s", "headers", "id_prefix"];
+
+/// Validates the table of `queue`. Values get the form in which the API returns them, so that they can be compared.
+pub(super) fn normalize(queue: &str, entry: &mut Entry) -> Result<(), Failure> {
+    let settings = setting_names();
+    let known: Vec<_> = ["queue"].into_iter().chain(CONSUMER_KEYS).chain(settings.iter().map(String::as_str)).collect();
+    translate_wrangler_keys(entry)?;
+    for name in &known {
+        if let Some(alias) = name.strip_suffix("_s") {
+            entry.rename(alias, name)?;
+        }
+    }
+    entry.check_keys("queues.consumers", &known)?;
+    let Entry { fields, origin } = entry;
+    let mut consumer = Map::new();
+    for (key, value) in std::mem::take(fields) {
+        if !CONSUMER_KEYS.contains(&key.as_str()) {
+            let value = setting(&key, value).map_err(|detail| ClientError::from(Problem::malformed(&key, detail)));
+            fields.insert(key, value.map_err(|error| origin.locate(&format!("queue {queue}"), error))?);
+            continue;
+        }
+        let value = consumer_field(&key, value).map_err(|reason| origin.invalid(&key, format!("{key}: {reason}")))?;
+        consumer.insert(key, value);
+    }
+    if consumer.contains_key("url") {
+        consumer.entry("kind").or_insert("url".into());
+    } else if let Some(key) = consumer.keys().find(|key| *key != "kind") {
+        return Err(origin.invalid(key, format!("{key} requires url")));
+    }
+    if !consumer.is_empty() {
+        parse_body::<NewConsumer>(&json!(consumer).to_string())
+            .map_err(|error| error.failure.context(origin.place("kind")))?;
+        fields.insert(CONSUMER.to_owned(), consumer.into());
+    }
+    Ok(())
+}
+
+fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
+    const TIMEOUT: &str = "visibility_timeout_ms";
+    if let Some(value) = entry.fields.get_mut(TIMEOUT) {
+        let invalid = || entry.origin.invalid(TIMEOUT, format!("{TIMEOUT} must be a positive integer"));
+        *value = value.as_u64().ok_or_else(invalid)?.div_ceil(1_000).into();
+        entry.rename(TIMEOUT, "processing_timeout_s")?;
+    }
+    match entry.fields.get("type").map(Value::as_str) {
+        None => {}
+        // Any kind of worker can consume a queue by default.
+        Some(Some("worker")) => drop(entry.fields.remove("type")),
+        Some(Some("http_pull")) => {
+            entry.fields.insert("type".to_owned(), "pull".into());
+            entry.rename("type", "kind")?;
+        }
+        Some(_) => return Err(entry.origin.invalid("type", "type must be \"worker\" or \"http_pull\"")),
+    }
+    Ok(())
+}
+
+/// Errors do not repeat header values, which may be credentials.
+fn consumer_field(key: &str, value: Value) -> Result<Value, String> {
+    match (key, value) {
+        ("outage_grace_s", Value::String(text)) => units::seconds(&text).map(Value::from),
+        ("outage_grace_s", value) => units::seconds(&value.to_string()).map(Value::from),
+        ("headers", Value::Object(headers)) if headers.values().all(Value::is_string) => {
+            let count = headers.len();
+            let headers: Map<_, _> = headers.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+            match headers.len() == count {
+                true => Ok(headers.into()),
+                false => Err("a name is given twice".to_owned()),
+            }
+        }
+        ("headers", _) => Err("expected a table of strings".to_owned()),
+        (_, value @ Value::String(_)) => Ok(value),
+        _ => Err("expected a string".to_owned()),
+    }
+}
+
+fn setting(key: &str, value: Value) -> Result<Value, String> {
+    let named = |reason: String| format!("{key}: {reason}");
+    let value = match value {
+        // TOML has no null.
+        Value::String(text) if text.is_empty() || text == UNLIMITED => Value::Null,
+        Value::String(text) if key.ends_with("_s") => units::seconds(&text).map_err(named)?.into(),
+        Value::String(text) if key == "max_bytes" => units::bytes(&text).map_err(named)?.into(),
+        Value::String(text) if key == "rate" => json!(units::rate(&text).map_err(named)?),
+        Value::Object(mut parts) => {
+            parts.values_mut().filter(|part| **part == UNLIMITED).for_each(|part| *part = Value::Null);
+            parts.into()
+        }
+        value => value,
+    };
+    let changes: ChangedSettings = serde_json::from_value(json!({ key: value })).map_err(|error| named(error.to_string()))?;
+    let policy = changes.apply(&Default::default()).map_err(|problem| problem.detail().to_owned())?;
+    Ok(match key {
+        // A rate is replaced as a whole, so its defaults are part of the desired state.
+        "rate" => json!(Settings::from(&policy).rate),
+        _ => json!(changes)[key].clone(),
+    })
+}

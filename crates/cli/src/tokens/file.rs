@@ -1,0 +1,119 @@
+//! Reads an access file, and removes entries from it.
+
+use std::{
+    fmt::Display,
+    fs::File,
+    io::Read as _,
+    ops::Range,
+    os::unix::fs::FileExt as _,
+    path::Path,
+};
+
+use rustix::fs::{FlockOperation, flock};
+use serde::Serialize;
+use toml::de::{DeTable, DeValue};
+
+use crate::exit::{Exit, Failure};
+
+/// A `[[token]]` table, without its hash.
+#[derive(Debug, Serialize)]
+pub(super) struct Entry {
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) rights: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) until: Option<String>,
+    /// From the header to the end of the last value.
+    #[serde(skip)]
+    span: Range<usize>,
+}
+
+pub(super) struct TokenFile<'a> {
+    path: &'a Path,
+    file: File,
+    text: String,
+    pub(super) entries: Vec<Entry>,
+}
+
+impl<'a> TokenFile<'a> {
+    pub(super) fn open(path: &'a Path, is_writable: bool) -> Result<Self, Failure> {
+        let opened = File::options().read(true).write(is_writable).open(path);
+        let mut file = opened.map_err(|error| failure(path, Exit::System, error))?;
+        if is_writable {
+            // Without the lock, one of two concurrent revocations would be undone.
+            flock(&file, FlockOperation::LockExclusive).map_err(|error| failure(path, Exit::System, error))?;
+        }
+        let mut text = String::new();
+        file.read_to_string(&mut text).map_err(|error| failure(path, Exit::System, error))?;
+        let entries = parse(&text).map_err(|reason| failure(path, Exit::Usage, reason))?;
+        Ok(Self { path, file, text, entries })
+    }
+
+    /// Rewrites the file in place, which keeps its owner and mode and reaches containers that mount it.
+    pub(super) fn remove(self, id: &str) -> Result<(), Failure> {
+        let text = without(&self.text, &self.entries, id).map_err(|reason| failure(self.path, Exit::Failed, reason))?;
+        // Padded at first, so that the file is valid even if it is read before the truncation.
+        let padded = text.clone() + &"\n".repeat(self.text.len() - text.len());
+        self.file
+            .write_all_at(padded.as_bytes(), 0)
+            .and_then(|()| self.file.set_len(text.len() as u64))
+            .and_then(|()| self.file.sync_all())
+            .map_err(|error| failure(self.path, Exit::System, error))
+    }
+}
+
+fn failure(path: &Path, exit: Exit, reason: impl Display) -> Failure {
+    Failure::new(exit, format!("{}: {reason}", path.display()))
+}
+
+fn parse(text: &str) -> Result<Vec<Entry>, String> {
+    let root = DeTable::parse(text).map_err(|error| error.message().to_owned())?;
+    let tables = root.get_ref().get("token").and_then(|it| it.get_ref().as_array());
+    let entries = tables.into_iter().flat_map(|it| it.iter()).map(|table| {
+        let fields = table.get_ref().as_table()?;
+        let field = |name: &str| fields.get(name).map(|value| value.get_ref());
+        let string = |value: &DeValue<'_>| value.as_str().map(str::to_owned);
+        let rights = field("rights")?.as_array()?.iter();
+        let end = fields.values().map(|value| value.span().end).max()?;
+        Some(Entry {
+            id: string(field("id")?)?,
+            name: string(field("name")?)?,
+            rights: rights.map(|right| string(right.get_ref())).collect::<Option<_>>()?,
+            until: field("until").and_then(DeValue::as_datetime).map(ToString::to_string),
+            span: table.span().start..end,
+        })
+    });
+    entries.collect::<Option<_>>().ok_or_else(|| "each [[token]] needs an id, a name and rights".to_owned())
+}
+
+/// The text without an entry. Other entries and comments stay as they are.
+fn without(text: &str, entries: &[Entry], id: &str) -> Result<String, String> {
+    let mut text = text.to_owned();
+    for entry in entries.iter().rev().filter(|entry| entry.id == id) {
+        let rest = &text[entry.span.end..];
+        let blank = rest.len() - rest.trim_start().len();
+        text.replace_range(entry.span.start..entry.span.end + blank, "");
+    }
+    let left = entries.iter().filter(|entry| entry.id != id).count();
+    match parse(&text) {
+        Ok(parsed) if parsed.len() == left => Ok(text),
+        _ => Err("the token is not in a [[token]] table of its own; remove it with an editor".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removing_an_entry_keeps_the_others_and_their_comments() {
+        let entry = |id| format!("[[token]]\r\nid = '{id}'\r\nname = 'ü'\r\nrights = [\r\n'read',\r\n]\r\n\r\n");
+        let text = format!("\u{feff}# staff\r\n{}{}# last\r\n{}", entry("a"), entry("b"), entry("c"));
+        let entries = parse(&text).expect("a valid file");
+        for id in ["a", "b", "c"] {
+            assert_eq!(without(&text, &entries, id), Ok(text.replace(&entry(id), "")));
+        }
+        let inline = "token = [{ id = 'a', name = 'a', rights = [] }]";
+        assert!(without(inline, &parse(inline).expect("a valid file"), "a").is_err());
+    }
+}

@@ -1,0 +1,92 @@
+//! `trellis token list` and `revoke`, and the creation of replicated tokens.
+
+mod file;
+
+use std::path::Path;
+
+use serde_json::json;
+use trellis_api::{
+    Operation as _,
+    routes::{CreateToken, DeleteToken, ListTokens},
+    tokens::NewToken,
+};
+
+use crate::{
+    args::CommonArgs,
+    exit::{Exit, Failure},
+    output::{notice, one_line, print, table::aligned},
+};
+use file::TokenFile;
+
+/// Creates a token that the cluster stores.
+pub fn create(token: NewToken, common: &CommonArgs) -> Result<(), Failure> {
+    let response = common.connect()?.call(&CreateToken::request((), token))?;
+    notice("the cluster stores this token, which is valid for the HTTP API; the admin port needs one from --file");
+    common.print(&response, |created| format!("{}\n", created.token))
+}
+
+/// Lists the tokens in an access file, or else those that the cluster stores.
+pub fn list(file: Option<&Path>, common: &CommonArgs) -> Result<(), Failure> {
+    let Some(path) = file else {
+        let response = common.connect()?.call(&ListTokens::request((), ()))?;
+        return common.print(&response, |list| {
+            table(list.tokens.iter().map(|token| {
+                let expiry = token.days.map(|days| format!("{days}d after creation"));
+                row(&token.id, &token.name, &token.rights, expiry)
+            }))
+        });
+    };
+    let entries = TokenFile::open(path, false)?.entries;
+    print(&match common.json {
+        true => format!("{}\n", json!({ "tokens": entries })),
+        false => table(entries.iter().map(|it| row(&it.id, &it.name, &it.rights, it.until.clone()))),
+    });
+    Ok(())
+}
+
+/// Revokes the token with this ID or name, in an access file or else in the cluster.
+pub fn revoke(token: &str, file: Option<&Path>, common: &CommonArgs) -> Result<(), Failure> {
+    let id = match file {
+        Some(path) => {
+            let file = TokenFile::open(path, true)?;
+            let tokens = file.entries.iter().map(|it| (&*it.id, &*it.name));
+            let id = find(token, tokens.collect(), &path.display().to_string())?;
+            file.remove(&id)?;
+            id
+        }
+        None => {
+            let client = common.connect()?;
+            let list = client.call(&ListTokens::request((), ()))?.parse()?;
+            let tokens = list.tokens.iter().map(|it| (&*it.id, &*it.name));
+            let id = find(token, tokens.collect(), "the cluster (see also --file)")?;
+            client.call(&DeleteToken::request(id.clone(), ()))?;
+            id
+        }
+    };
+    common.print_done(&format!("revoked token {}", one_line(&id)));
+    Ok(())
+}
+
+/// The ID of the only one of the `(id, name)` pairs that matches.
+fn find(wanted: &str, tokens: Vec<(&str, &str)>, place: &str) -> Result<String, Failure> {
+    if tokens.iter().any(|(id, _)| *id == wanted) {
+        return Ok(wanted.to_owned());
+    }
+    let named = tokens.into_iter().filter(|(_, name)| *name == wanted);
+    // The argument is not repeated: it may be the secret token itself.
+    let reason = match &named.map(|(id, _)| id).collect::<Vec<_>>()[..] {
+        [id] => return Ok((*id).to_owned()),
+        [] => format!("no token in {place} has this ID or name"),
+        ids => format!("several tokens have this name; specify one ID: {}", ids.join(", ")),
+    };
+    Err(Failure::new(Exit::Failed, reason))
+}
+
+fn row(id: &str, name: &str, rights: &[String], expiry: Option<String>) -> [String; 4] {
+    [id, name, &rights.join(","), expiry.as_deref().unwrap_or("never")].map(one_line)
+}
+
+fn table(rows: impl Iterator<Item = [String; 4]>) -> String {
+    let header = ["id", "name", "rights", "expires"].map(str::to_owned);
+    aligned(&[header].into_iter().chain(rows).collect::<Vec<_>>())
+}

@@ -1,0 +1,86 @@
+//! Address lists, and servers other than a node of this release.
+
+use std::{
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::{SocketAddr, TcpListener},
+    sync::{Arc, Mutex},
+    thread,
+};
+
+use serde_json::json;
+
+use super::Shell;
+
+/// A server that chooses a status and a body by the request line, and records these lines.
+pub(super) struct Mock {
+    pub(super) address: SocketAddr,
+    pub(super) requests: Arc<Mutex<Vec<String>>>,
+}
+
+impl Mock {
+    pub(super) fn start(mut respond: impl FnMut(&str) -> (u16, String) + Send + 'static) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let (address, requests) = (listener.local_addr().expect("an address"), Arc::new(Mutex::new(Vec::new())));
+        let log = Arc::clone(&requests);
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut reader = BufReader::new(&stream);
+                let head = reader.by_ref().lines().map_while(Result::ok);
+                let head: Vec<_> = head.take_while(|line| !line.is_empty()).collect();
+                let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+                let (Some(line), Ok(())) = (head.first(), reader.read_exact(&mut vec![0; length.unwrap_or(0)])) else {
+                    continue;
+                };
+                let (status, body) = respond(line);
+                log.lock().expect("no panic").push(line.clone());
+                let length = body.len();
+                let _ = write!(stream, "HTTP/1.1 {status} X\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
+            }
+        });
+        Self { address, requests }
+    }
+}
+
+#[test]
+fn commands_skip_nodes_that_are_down() {
+    let shell = Shell::new();
+    let proxy = Mock::start(|_| (502, "no backend".to_owned()));
+    // Bound but not listening, so connections are refused and nobody else gets the port.
+    let closed = tokio::net::TcpSocket::new_v4().expect("a socket");
+    closed.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let down = format!("{},{}", closed.local_addr().expect("an address"), proxy.address);
+    let (api, admin) = (shell.cluster.api_address(0), shell.cluster.admin_address(0));
+    for line in ["queues create q", "queues send q 1", "queues stats q", "schedules list"] {
+        shell.ok(&format!("{line} --api {down},{api}"));
+    }
+    assert_eq!(shell.get("q")["ready"], 1);
+    for line in ["status", "member list", "upgrade check", "backup save backup"] {
+        shell.ok(&format!("{line} --addr {down},{admin}"));
+    }
+    shell.run(&format!("queues list --api {down}"), "").has(1, "502");
+    shell.run(&format!("drain --addr {down},{admin}"), "").has(64, "one specific node");
+}
+
+#[test]
+fn a_write_that_may_have_been_applied_is_repeated_only_with_a_key() {
+    let shell = Shell::new();
+    shell.ok("queues create q");
+    let proxy = Mock::start(|line| (if line.starts_with("GET") { 404 } else { 504 }, String::new()));
+    let send = format!("queues send q 1 --api {},{}", proxy.address, shell.cluster.api_address(0));
+    shell.run(&send, "").has(1, "504");
+    assert_eq!(shell.get("q")["ready"], 0);
+    shell.ok(&format!("{send} --idempotency-key k"));
+    assert_eq!(shell.get("q")["ready"], 1);
+}
+
+#[test]
+fn json_lists_keep_the_fields_of_later_releases() {
+    let shell = Shell::new();
+    let item = json!({ "managed": true, "added_later": 7 });
+    let page = json!({ "queues": [item], "schedules": [item] }).to_string();
+    let node = Mock::start(move |_| (200, page.clone()));
+    for kind in ["queues", "schedules"] {
+        let list = shell.ok(&format!("{kind} list --json --api {}", node.address));
+        assert_eq!(list.json(), json!({ kind: [item] }));
+    }
+}

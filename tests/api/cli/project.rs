@@ -1,0 +1,55 @@
+//! `trellis apply` compares exactly, and says where a file is wrong.
+
+use std::fs;
+
+use super::Shell;
+
+const QUEUE: &str = "[[queues.consumers]]\nqueue = 'q'\n";
+const SCHEDULE: &str = "[[schedules]]\nname = 's'\n";
+
+#[test]
+fn each_difference_is_applied_exactly_once() {
+    let shell = Shell::new();
+    let hook = format!("url = 'http://{}/unused'\n", shell.cluster.admin_address(0));
+    let rare = format!("{SCHEDULE}queue = 'q'\ncron = '0 0 29 2 *'\n");
+    for rest in [
+        "rate = '10/min'".to_owned(),
+        "rate = { starts = 10 }".to_owned(),
+        "rate = { starts = 10, burst = 7 }".to_owned(),
+        "rate = '10/s'".to_owned(),
+        format!("{hook}headers = {{ X-Key = 'secret-1' }}"),
+        format!("{hook}headers = {{ X-Key = 'secret-2' }}"),
+        format!("{hook}headers = {{}}\nid_prefix = 'eu-'"),
+        format!("{hook}id_prefix = ''"),
+        "kind = 'pull'\nconcurrency = 10".to_owned(),
+        format!("{rare}body = 9007199254740992"),
+        format!("{rare}body = 9007199254740993"),
+        format!("{SCHEDULE}queue = 'q'\ncron = 'CRON_TZ=Asia/Tokyo 0 0/8 29 2 *'"),
+        format!("{SCHEDULE}queue = 'q'\nat = 2099-01-04T09:00:00\nzone = 'Asia/Tokyo'"),
+    ] {
+        let apply = || shell.run("apply -f -", format!("{QUEUE}{rest}"));
+        let first = apply().has(0, "\n1 changed");
+        assert!(!first.out.contains("secret-"), "{first:?}");
+        apply().has(0, "\n0 changed");
+    }
+    shell
+        .run("apply -f -", format!("{SCHEDULE}queue = 'q'\nat = 2020-01-04T09:00:00Z"))
+        .has(0, "warning: standard input: line 4: schedule s is not applied");
+}
+
+#[test]
+fn a_refusal_by_the_cluster_names_its_line_in_a_dry_run_too() {
+    let shell = Shell::new();
+    for (rest, place) in [
+        ("url = 'nonsense'".to_owned(), "line 3: queue q"),
+        ("dead_letter_queue = 'q'".to_owned(), "line 3: queue q"),
+        (format!("{SCHEDULE}queue = 'q'\ncron = '0 25 * * *'"), "line 6: schedule s"),
+        (format!("{SCHEDULE}queue = 'typo'\ncron = '@daily'"), "line 5: schedule s"),
+    ] {
+        fs::write(shell.path("p.toml"), format!("{QUEUE}{rest}")).expect("a file");
+        let dry = shell.run("apply -f p.toml --dry-run", "");
+        let real = shell.run("apply -f p.toml", "").has(1, &format!("p.toml: {place}"));
+        assert_eq!((dry.code, dry.err), (real.code, real.err));
+        assert_eq!(shell.get("q")["code"], "queue_not_found");
+    }
+}
