@@ -274,7 +274,7 @@ mod tests {
         fs::create_dir(above.path().join("node-0")).unwrap();
         fs::write(above.path().join("a.txt"), "").unwrap();
         let refused = |dir: &Path| lock_made(dir).err().unwrap().to_string();
-        assert!(refused(above.path()).contains("holds a.txt"));
+        assert!(refused(above.path()).contains("contains a.txt"));
         fs::write(above.path().join("node-0/FORMAT"), "").unwrap();
         let why = refused(above.path());
         assert!(why.contains("did you mean"), "{why}");

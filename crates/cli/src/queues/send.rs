@@ -321,7 +321,7 @@ mod tests {
     fn unquoted_text_gets_a_quoting_hint() {
         let reason = lines("1\n\nhello").expect_err("no JSON").message;
         assert!(
-            reason.starts_with("line 3: the message is no JSON"),
+            reason.starts_with("line 3: the message is not valid JSON"),
             "{reason}"
         );
         assert!(reason.contains(r#"'"hello"'"#), "{reason}");
