@@ -232,7 +232,7 @@ fn a_folder_keeps_as_many_backups_as_it_is_told_and_everything_else() {
         &nodes,
         &["backup", "save", &format!("{into}/new"), "--keep", "3"],
     );
-    assert!(code == 64 && said.contains("folder"), "{said}");
+    assert!(code == 64 && said.contains("directory"), "{said}");
 }
 
 fn now_ms() -> u64 {
@@ -253,7 +253,10 @@ fn one_survivor_goes_on_with_all_that_it_has_and_the_old_ones_stop() {
     let put = unheard.put("told while it was away", 0).expect("a put");
 
     let (code, said) = trellis(&nodes, &["recover", "--data-dir", &folder]);
-    assert!(code == 0 && said.contains("the cluster lives"), "{said}");
+    assert!(
+        code == 0 && said.contains("the cluster is still running"),
+        "{said}"
+    );
     for node in 0..2 {
         nodes.kill(node);
     }
@@ -298,7 +301,11 @@ fn one_survivor_goes_on_with_all_that_it_has_and_the_old_ones_stop() {
     nodes.run(1);
     let code = nodes.wait_until_it_ends(1).code();
     assert_eq!(code, Some(76), "{}", nodes.log(1));
-    assert!(nodes.log(1).contains("is over"), "{}", nodes.log(1));
+    assert!(
+        nodes.log(1).contains("has been replaced"),
+        "{}",
+        nodes.log(1)
+    );
 
     // With empty folders both come in by themselves.
     fs::remove_dir_all(nodes.data_dir(1)).expect("the folder goes");

@@ -89,7 +89,7 @@ fn a_directory_stands_for_its_latest_valid_backup() {
         ]
     );
     expect(here, "backup list backups", 0, "truncated");
-    expect(here, "backup verify backups", 0, "backups/c is sound");
+    expect(here, "backup verify backups", 0, "backups/c is valid");
     expect(here, "backup info backups", 0, "2 jobs");
     assert_eq!(
         expect(here, "backup copy backups -", 0, "skipping"),
@@ -101,7 +101,7 @@ fn a_directory_stands_for_its_latest_valid_backup() {
         here,
         "restore backups --if-empty -b data",
         0,
-        "2 jobs are in",
+        "restored 2 jobs",
     );
     expect(
         here,

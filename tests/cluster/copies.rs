@@ -25,9 +25,9 @@ fn stops_as_a_copy(nodes: &mut Nodes, node: usize) {
     let log = nodes.log(node);
     assert_eq!(code, Some(76), "{log}");
     // What the others have seen of the original since may give it away first.
-    let says = ["unbind --new-cluster", "older copy"];
+    let says = ["unbind --new-cluster", "outdated copy"];
     assert!(says.iter().any(|it| log.contains(it)), "{log}");
-    assert!(!log.contains("open for clients"), "{log}");
+    assert!(!log.contains("listening for clients"), "{log}");
 }
 
 /// What the node waits for, as soon as that has `words` in it.

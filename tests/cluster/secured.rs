@@ -86,7 +86,7 @@ fn a_cluster_goes_over_to_tls_while_clients_work() {
                 .unwrap_or_default()
                 .to_owned();
             let said = match mode {
-                "both" => next.starts_with("all speak TLS"),
+                "both" => next.starts_with("all nodes use TLS"),
                 _ => next.is_empty(),
             };
             match said && members.iter().all(|member| member["peer_tls"] == mode) {
@@ -126,7 +126,7 @@ fn the_api_speaks_tls_and_nothing_else_if_that_is_required() {
     let patience = Duration::from_secs(10);
     let plain = ask(api, "GET", "/v1/queues", "", patience).expect("an answer");
     assert!(
-        plain.status == 400 && plain.body.contains("speaks TLS only"),
+        plain.status == 400 && plain.body.contains("requires TLS"),
         "{plain:?}"
     );
 }
@@ -154,12 +154,12 @@ fn who_can_not_prove_to_be_a_node_is_none() {
         (
             "off",
             certificates.of(2),
-            "it comes without TLS, and peer_tls is \"required\" here",
+            "the peer connected without TLS, but peer_tls is \"required\" on this node",
         ),
         (
             "required",
             wrong,
-            "(issued by CN=a stranger) comes from no CA in ca.crt",
+            "(issued by CN=a stranger) was not issued by a CA in ca.crt",
         ),
     ] {
         nodes.stop(2);

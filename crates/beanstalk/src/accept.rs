@@ -27,7 +27,7 @@ pub(crate) async fn run<B: Backing>(
 ) {
     let handshakes = shared.tls.get().filter(|_| listener.expects_tls());
     if listener.expects_tls() && handshakes.is_none() {
-        tracing::error!("there is no certificate for this address: nobody is let in");
+        tracing::error!("no TLS certificate for this listener; refusing all connections");
         return refuse_all(listener).await;
     }
     let admission = Admission {
@@ -100,7 +100,7 @@ impl<B: Backing> Admission<B> {
         }
         if let Err(error) = socket.prepare(&self.shared.keep_alive) {
             // Gone before we looked.
-            tracing::debug!(%error, "a connection ended at once");
+            tracing::debug!(%error, "connection failed during setup");
             return;
         }
         match (self.handshakes.clone(), socket) {

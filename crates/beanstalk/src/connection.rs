@@ -113,9 +113,9 @@ pub(crate) async fn serve<S: Talk>(
         }
     };
     if outbox.is_evicted() {
-        shared
-            .evictions
-            .note(&"slow clients keep too many bytes waiting, this one for longest");
+        shared.evictions.note(
+            &"slow clients exceeded the limit of buffered bytes, and this one was the slowest",
+        );
     }
     if finish == Finish::Orderly {
         socket.farewell();

@@ -168,8 +168,8 @@ impl Shared {
             large: LargeBodies::new(settings.large_bodies_bytes_max),
             fetches: Arc::new(Semaphore::new(FETCHES)),
             errors: Arc::default(),
-            refusals: RateLimitedLog::new("connections are refused"),
-            evictions: RateLimitedLog::new("connections are closed"),
+            refusals: RateLimitedLog::new("refusing connections"),
+            evictions: RateLimitedLog::new("closing connections"),
             spare: Spare::new(),
         }
     }
@@ -287,7 +287,7 @@ impl Door {
         for bound in inherited {
             match bound.open() {
                 Ok(listener) => kept.push(Arc::new(listener)),
-                Err(error) => tracing::error!(%error, "a socket that was passed to this process"),
+                Err(error) => tracing::error!(%error, "cannot use an inherited socket"),
             }
         }
         let mut was_open = false;
@@ -370,10 +370,10 @@ async fn open(
     loop {
         match attempt.and_then(Bound::open) {
             Ok(listener) => {
-                tracing::info!(%listen, "open for clients");
+                tracing::info!(%listen, "listening for clients");
                 return listener;
             }
-            Err(error) => tracing::error!(%error, "trying again"),
+            Err(error) => tracing::error!(%error, "cannot listen for clients; retrying"),
         }
         sleep(BIND_AGAIN).await;
         attempt = Bound::again(listen, mode);

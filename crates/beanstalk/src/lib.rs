@@ -1,15 +1,13 @@
-//! Layer 6: the beanstalk door. Listens on TCP and Unix sockets, turns bytes into calls of a
-//! node's sessions, and their answers into bytes.
+//! Layer 7: the beanstalkd frontend. It listens on TCP and Unix sockets, decodes requests into calls to a node's
+//! sessions, and encodes their replies.
 //!
-//! Architecture invariants: a door translates and never decides. It knows no clock of the cluster,
-//! no log, no machine. Nothing a client sends or leaves unread makes another client wait, and
-//! nothing here grows without a bound: what a client may have waiting is bounded per connection,
-//! bodies that arrive or are owed are bounded for all of them together ([`MemoryBudget`]).
+//! The frontend only translates: it has no access to cluster time, the log or the state machine. A client that sends
+//! too much or stops reading does not block other clients. Buffering is bounded per connection, and bodies being
+//! received or sent share one [`MemoryBudget`].
 //!
-//! The way of a command: [`reader`](connection) reads, decodes everything whole and submits it at
-//! once; the node answers through [`Outbox`], which encodes and writes to the socket from whatever
-//! thread the answers come on; only what the socket does not take is left to the connection's own
-//! task.
+//! The [`reader`](connection) decodes all complete commands and submits them together. The node replies through
+//! [`Outbox`], which writes to the socket from the replying thread and leaves only the bytes that the socket does not
+//! accept to the connection's task.
 
 mod accept;
 mod backing;

@@ -49,13 +49,13 @@ pub enum BindError {
         source: io::Error,
     },
     /// Something answers on that socket.
-    #[error("cannot listen on {0}: another process does")]
+    #[error("cannot listen on {0}: another process is using the address")]
     InUse(Listen),
     /// A file that is no socket is in the way.
-    #[error("cannot listen on {0}: a file that is no socket is there; move it away")]
+    #[error("cannot listen on {0}: the path exists and is not a socket; move or delete the file")]
     NoSocket(Listen),
     /// What the service manager passed can't be served.
-    #[error("a socket that was passed to this process does not listen for connections")]
+    #[error("an inherited socket is not a listening socket")]
     NoListener,
 }
 

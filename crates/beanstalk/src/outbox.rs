@@ -245,7 +245,7 @@ impl Outbox {
             let mut text = BytesMut::new();
             for owing in owing {
                 let reply = owing.read().inspect_err(|error| {
-                    tracing::error!(job = %owing.job(), %error, "cannot read a body");
+                    tracing::error!(job = %owing.job(), %error, "cannot read a job body");
                 })?;
                 if let Some(body) = replies::encode(&reply, &mut text) {
                     pieces.push(Piece::Encoded(text.split()));

@@ -606,10 +606,10 @@ async fn a_stale_unix_socket_is_replaced_and_another_file_is_not() {
             .map(|error| error.to_string())
             .expect("it is refused")
     };
-    assert!(refused(path).ends_with("another process does"));
+    assert!(refused(path).ends_with("another process is using the address"));
     let file = folder.path().join("notes.txt");
     std::fs::write(&file, "dear diary").expect("a file");
-    assert!(refused(file.clone()).ends_with("move it away"));
+    assert!(refused(file.clone()).ends_with("move or delete the file"));
     assert_eq!(
         std::fs::read_to_string(file).expect("still there"),
         "dear diary"

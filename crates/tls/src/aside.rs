@@ -77,8 +77,8 @@ impl Handshakes {
                 tls.accept(stream).await
             };
             let greeted = timeout(GREETING_MAX, accepting).await;
-            let greeted = greeted
-                .unwrap_or_else(|_| Err("the client's greeting took too long".to_owned()))?;
+            let greeted =
+                greeted.unwrap_or_else(|_| Err("the TLS handshake timed out".to_owned()))?;
             let (stream, session) = greeted.into_inner();
             Ok((stream.into_std().map_err(words)?, session))
         });

@@ -9,7 +9,7 @@ const NAMES_SHOWN: usize = 4;
 /// For whom a certificate is, and who issued it.
 pub(crate) fn certificate(der: &CertificateDer<'_>) -> String {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else {
-        return "a certificate that can't be read".to_owned();
+        return "an unreadable certificate".to_owned();
     };
     let names = names(&certificate);
     let mut shown = match names.len() {
@@ -50,7 +50,7 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
 
 fn name(name: &X509Name<'_>) -> String {
     match name.to_string() {
-        empty if empty.is_empty() => "nobody in particular".to_owned(),
+        empty if empty.is_empty() => "an empty name".to_owned(),
         name => name,
     }
 }
@@ -87,35 +87,37 @@ pub(crate) fn refusal(der: &CertificateDer<'_>, error: &Error) -> String {
     let what = certificate(der);
     let (begin, end) = validity(der).unwrap_or_default();
     let Error::InvalidCertificate(why) = error else {
-        return format!("{what} is refused: {error}");
+        return format!("{what} was rejected: {error}");
     };
     match why {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             format!(
-                "{what}, or one above it, has expired: it was good until {}",
+                "{what}, or a certificate in its chain, has expired: it was valid until {}",
                 moment(end)
             )
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             format!(
-                "{what} is good only from {}: is this machine's clock right?",
+                "{what} is not valid before {}: check this machine's clock",
                 moment(begin)
             )
         }
-        CertificateError::UnknownIssuer => format!("{what} comes from no CA in ca.crt"),
+        CertificateError::UnknownIssuer => format!("{what} was not issued by a CA in ca.crt"),
         CertificateError::BadSignature => {
             format!("{what} is not signed by the CA in ca.crt that has its issuer's name")
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            format!("{what} is a client's: its extended key usage lacks server authentication")
+            format!(
+                "{what} is a client certificate: its extended key usage lacks server authentication"
+            )
         }
         CertificateError::NotValidForNameContext { expected, .. } => {
             format!("{what} is not valid for {}", expected.to_str())
         }
         CertificateError::NotValidForName => {
-            format!("{what} is valid for none of the names that are asked for")
+            format!("{what} is not valid for any of the required names")
         }
-        other => format!("{what} is refused: {other}"),
+        other => format!("{what} was rejected: {other}"),
     }
 }
 
@@ -129,11 +131,13 @@ pub(crate) fn failure(error: &std::io::Error) -> (String, bool) {
         Some(Error::AlertReceived(alert)) => {
             let theirs = match alert {
                 AlertDescription::UnknownCA => "does not know the CA of",
-                AlertDescription::CertificateExpired => "finds expired",
-                AlertDescription::CertificateRequired => "wants to see",
+                AlertDescription::CertificateExpired => "reports the expiry of",
+                AlertDescription::CertificateRequired => "requires",
                 AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => {
                     return (
-                        format!("the other side has no version or cipher in common ({alert:?})"),
+                        format!(
+                            "the other side supports no common TLS version or cipher ({alert:?})"
+                        ),
                         false,
                     );
                 }
@@ -141,15 +145,15 @@ pub(crate) fn failure(error: &std::io::Error) -> (String, bool) {
             };
             (
                 format!(
-                    "the other side {theirs} this side's certificate ({alert:?}); its log says why"
+                    "the other side {theirs} this side's certificate ({alert:?}); see its log for details"
                 ),
                 false,
             )
         }
         Some(Error::NoCertificatesPresented) => {
-            ("the other side shows no certificate".to_owned(), false)
+            ("the other side presented no certificate".to_owned(), false)
         }
-        Some(Error::InvalidMessage(_)) => ("the other side speaks no TLS".to_owned(), true),
+        Some(Error::InvalidMessage(_)) => ("the other side does not use TLS".to_owned(), true),
         Some(other) => (other.to_string(), false),
         None => (
             format!("the other side ended the handshake ({error})"),

@@ -1,8 +1,7 @@
-//! Layer 1: what protects the ports, whatever they speak. TLS, the certificates for it, files that are read again while
-//! a node runs, and the little cryptography that tokens need.
+//! Layer 1: TLS, certificates, reloading of files while a node runs, and the cryptography for tokens.
 //!
-//! Architecture invariant: nobody else names rustls or *ring*, so that another provider of ciphers is a change here.
-//! Nothing here knows what a port is for.
+//! This is the only crate that uses rustls or *ring*, so changing the cryptography provider affects no other. It is
+//! independent of the protocol that a port serves.
 
 mod aside;
 mod describe;

@@ -17,7 +17,7 @@ pub fn outgoing() -> Result<ClientConfig, String> {
         .map_err(|error| error.to_string())?;
     let trusting = versions
         .with_platform_verifier()
-        .map_err(|error| format!("the certificates that this machine trusts: {error}"))?;
+        .map_err(|error| format!("cannot load the system's trusted certificates: {error}"))?;
     Ok(trusting.with_no_client_auth())
 }
 

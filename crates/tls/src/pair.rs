@@ -49,15 +49,17 @@ pub(crate) fn pair(folder: &Path, certificate: &[u8], key: &[u8]) -> Result<Pair
     let shown = shown.display();
     if key.windows(9).any(|part| part == b"ENCRYPTED") {
         return Err(format!(
-            "{shown} is encrypted; a node needs one without a passphrase"
+            "{shown} is encrypted; the key must not have a passphrase"
         ));
     }
     let key = PrivateKeyDer::from_pem_slice(without_mark(key)).map_err(|error| match error {
-        pem::Error::NoItemsFound => format!("{shown} holds no private key (PEM)"),
-        other => format!("{shown} holds no private key that can be read: {other}"),
+        pem::Error::NoItemsFound => format!("{shown} contains no private key (PEM)"),
+        other => format!("{shown} contains no readable private key: {other}"),
     })?;
     let signing = ring::sign::any_supported_type(&key).map_err(|_| {
-        format!("{shown} holds a key that is neither RSA, ECDSA (P-256, P-384) nor Ed25519")
+        format!(
+            "{shown} contains an unsupported key; expected RSA, ECDSA (P-256, P-384) or Ed25519"
+        )
     })?;
     let path = folder.join(CERTIFICATE);
     let chain = certificates(&path, certificate)?;
@@ -94,7 +96,7 @@ pub(crate) fn authorities(folder: &Path, file: &[u8]) -> Result<Authorities, Str
         let what = describe::certificate(&certificate);
         roots
             .add(certificate)
-            .map_err(|error| format!("{}: {what} is no CA: {error}", path.display()))?;
+            .map_err(|error| format!("{}: {what} is not a valid CA: {error}", path.display()))?;
     }
     Ok(Authorities {
         roots: Arc::new(roots),
@@ -104,10 +106,9 @@ pub(crate) fn authorities(folder: &Path, file: &[u8]) -> Result<Authorities, Str
 
 fn certificates(path: &Path, file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_mark(file)).collect();
-    let found =
-        found.map_err(|error| format!("{} can't be read as PEM: {error}", path.display()))?;
+    let found = found.map_err(|error| format!("{} is not valid PEM: {error}", path.display()))?;
     if found.is_empty() {
-        return Err(format!("{} holds no certificate (PEM)", path.display()));
+        return Err(format!("{} contains no certificate (PEM)", path.display()));
     }
     Ok(found)
 }
@@ -138,7 +139,7 @@ fn in_order(mut rest: Vec<CertificateDer<'static>>, own: usize) -> Vec<Certifica
 /// elsewhere, and no reason not to start.
 pub(crate) fn is_vouched_for(pair: &Pair, authorities: &Authorities) -> Result<(), String> {
     let Some((own, between)) = pair.key.cert.split_first() else {
-        return Err("there is no certificate".to_owned());
+        return Err("no certificate found".to_owned());
     };
     let algorithms = provider().signature_verification_algorithms;
     let verify = |now| {

@@ -199,13 +199,13 @@ fn host(name: &str) -> Result<ServerName<'static>, String> {
         .and_then(|name| name.strip_suffix(']'))
         .unwrap_or(name);
     let name = ServerName::try_from(bare.trim_end_matches('.').to_owned());
-    name.map_err(|_| format!("{bare:?} is no name of a host"))
+    name.map_err(|_| format!("{bare:?} is not a valid host name"))
 }
 
 impl Set {
     fn read(folder: &Path, files: &[Vec<u8>]) -> Result<Self, String> {
         let [certificate, key, authorities] = files else {
-            return Err("there are three files".to_owned());
+            return Err("expected three files".to_owned());
         };
         let pair = pair::pair(folder, certificate, key)?;
         let authorities = pair::authorities(folder, authorities)?;

@@ -48,7 +48,7 @@ impl PortState {
             .as_secs();
         if ends <= i64::try_from(now).unwrap_or_default() {
             tracing::error!(
-                "a certificate in {} has expired: it was good until {}",
+                "a certificate in {} has expired: it was valid until {}",
                 folder.display(),
                 describe::moment(ends)
             );

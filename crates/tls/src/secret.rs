@@ -32,6 +32,6 @@ pub fn is_same(one: &[u8; 32], other: &[u8; 32]) -> bool {
 pub fn random() -> Result<[u8; 32], &'static str> {
     let mut bytes = [0; 32];
     let filled = rand::SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| "the system gives no random numbers")?;
+    filled.map_err(|_| "the system's random number generator failed")?;
     Ok(bytes)
 }

@@ -73,7 +73,9 @@ impl ServerTls {
         Ok(Self {
             set,
             state,
-            failures: Arc::new(RateLimitedLog::new("clients are refused for want of TLS")),
+            failures: Arc::new(RateLimitedLog::new(
+                "refusing clients whose TLS handshake failed",
+            )),
         })
     }
 
@@ -106,7 +108,7 @@ impl ServerTls {
 impl Set {
     fn read(folder: &Path, files: &[Vec<u8>]) -> Result<Self, String> {
         let [certificate, key, authorities @ ..] = files else {
-            return Err("there are two files".to_owned());
+            return Err("expected two files".to_owned());
         };
         let pair = pair::pair(folder, certificate, key)?;
         let mut ends = pair.ends;

@@ -122,8 +122,8 @@ async fn greet(
 
 /// For whoever comes with `http://`.
 const PLAIN_ANSWER: &[u8] =
-    b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n\
-    {\"error\":\"this port speaks TLS only: use https://\",\"again\":false}\n";
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n{\"error\":\"this \
+         port requires TLS: use https://\",\"again\":false}\n";
 
 impl AsyncRead for ServerStream {
     fn poll_read(

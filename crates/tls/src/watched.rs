@@ -105,9 +105,9 @@ fn watch<T>(
                 if let Some((read, made)) = new {
                     known = read;
                     *inner.now.write() = Arc::new(made);
-                    tracing::info!("{what}: the files have changed and are in use");
+                    tracing::info!("{what}: reloaded the changed files");
                 } else if had_trouble {
-                    tracing::info!("{what}: the files are again those in use");
+                    tracing::info!("{what}: the files match the loaded ones again");
                 }
             }
             Err(why) => {
@@ -115,7 +115,7 @@ fn watch<T>(
                 if since.elapsed() >= TORN_MAX && inner.trouble.read().as_ref() != Some(&why) {
                     tracing::error!(
                         why,
-                        "{what}: the files have changed and are no good; the last good ones stay in use"
+                        "{what}: the changed files are invalid; the last valid ones remain in use"
                     );
                     *inner.trouble.write() = Some(why);
                 }
@@ -130,7 +130,7 @@ fn read_all(files: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let shown = path.display();
-    let failed = |error| format!("{shown} can't be read: {error}");
+    let failed = |error| format!("{shown} cannot be read: {error}");
     let mut bytes = Vec::new();
     let limit = limits::WATCHED_FILE_BYTES_MAX as u64;
     let file = File::open(path).map_err(failed)?;

@@ -101,23 +101,31 @@ async fn everybody_else_is_refused_and_the_log_says_why() {
         (
             Kind::Server,
             &theirs,
-            "the certificate for localhost (issued by CN=theirs) comes from no CA in ca.crt",
+            "the certificate for localhost (issued by CN=theirs) was not issued by a CA in ca.crt",
         ),
         (
             Kind::Expired,
             &ours,
-            "has expired: it was good until Jan  1 00:00:00 2002",
+            "has expired: it was valid until Jan  1 00:00:00 2002",
         ),
     ] {
         let (_folder, other) = node(authority, &["localhost"], kind, &ours);
         let (said, heard) = greet(&ann, &other, "localhost").await;
         let said = said.expect_err("refused");
         assert!(said.contains(why), "who calls says {said}");
-        assert!(heard.expect_err("refused").contains("its log says why"));
+        assert!(
+            heard
+                .expect_err("refused")
+                .contains("see its log for details")
+        );
         let (heard, said) = greet(&other, &ann, "localhost").await;
         let said = said.expect_err("refused");
         assert!(said.contains(why), "who is called says {said}");
-        assert!(heard.expect_err("refused").contains("its log says why"));
+        assert!(
+            heard
+                .expect_err("refused")
+                .contains("see its log for details")
+        );
     }
 
     let (_b, bob) = node(&ours, &["b.example"], Kind::Server, &ours);
@@ -135,7 +143,7 @@ async fn a_clients_certificate_makes_no_node() {
     let folder = folder();
     ours.fill(folder.path(), &["localhost"], Kind::Client)
         .expect("a folder");
-    let why = "is a client's: its extended key usage lacks server authentication";
+    let why = "is a client certificate: its extended key usage lacks server authentication";
     let found = open(folder.path(), &[]).expect_err("no node starts with it");
     assert!(found.contains(why), "{found}");
 
@@ -185,7 +193,7 @@ async fn with_names_a_certificate_must_have_one_whatever_was_called() {
     let (_, said) = greet(&eve, &ann, "10.0.0.1").await;
     let said = said.expect_err("refused");
     assert!(
-        said.contains("web.example") && said.contains("valid for none of the names"),
+        said.contains("web.example") && said.contains("not valid for any of the required names"),
         "{said}"
     );
     let (said, _) = greet(&ann, &eve, "web.example").await;
@@ -279,7 +287,7 @@ fn files_are_taken_as_they_come_and_mistakes_are_named() {
         .issue(&["localhost"], Kind::Server)
         .expect("a certificate");
     for (file, text, why) in [
-        ("tls.key", "", "holds no private key"),
+        ("tls.key", "", "contains no private key"),
         (
             "tls.key",
             &other.key,
@@ -288,10 +296,10 @@ fn files_are_taken_as_they_come_and_mistakes_are_named() {
         (
             "tls.key",
             "-----BEGIN ENCRYPTED PRIVATE KEY-----\n",
-            "is encrypted; a node needs one without a passphrase",
+            "is encrypted; the key must not have a passphrase",
         ),
-        ("tls.crt", &key, "holds no certificate"),
-        ("ca.crt", "", "holds no certificate"),
+        ("tls.crt", &key, "contains no certificate"),
+        ("ca.crt", "", "contains no certificate"),
         (
             "ca.crt",
             &Authority::new("ours").expect("a CA").pem(),
@@ -313,6 +321,6 @@ fn files_are_taken_as_they_come_and_mistakes_are_named() {
     assert!(
         open(folder.path(), &[])
             .expect_err("missing")
-            .contains("tls.key can't be read")
+            .contains("tls.key cannot be read")
     );
 }

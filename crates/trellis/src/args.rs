@@ -1,3 +1,4 @@
+pub(crate) mod help;
 mod moving;
 #[cfg(test)]
 mod no_effect;
@@ -17,7 +18,7 @@ use trellis_cli::{
     worker::WorkerArgs,
 };
 
-/// A replicated, highly available beanstalkd.
+/// A replicated, highly available beanstalkd with managed queues.
 #[derive(Debug, Parser)]
 #[command(name = "trellis", version, disable_help_subcommand = true)]
 pub(crate) struct Cli {
@@ -25,65 +26,73 @@ pub(crate) struct Cli {
     pub command: Command,
 }
 
-/// What the binary can do.
+/// The top-level commands. `help.rs` groups them and adds examples.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run one node. Without members configured it is a cluster of one, just as durable.
+    /// Run one node.
+    ///
+    /// Without `initial_members` or `join`, the node forms a durable single-node cluster.
     Serve(Box<ServeArgs>),
-    /// Run a whole cluster on this machine: the quick start.
+    /// Run a cluster on this machine.
     Local(LocalArgs),
-    /// Show what a node knows of itself and its cluster.
+    /// Show the status of a node and its cluster.
     Status {
         #[command(flatten)]
         admin: AdminArgs,
-        /// Print the node's own JSON.
+        /// Print the node's response as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Show nodes, rates and the tubes with most ready jobs, live.
+    /// Show nodes, rates and the largest backlogs live.
     Top {
         #[command(flatten)]
         admin: AdminArgs,
-        /// Seconds between two looks.
+        /// Seconds between updates.
         #[arg(long, value_name = "SECONDS", default_value_t = 2,
               value_parser = clap::value_parser!(u64).range(1..=3_600))]
         every: u64,
     },
-    /// Make tubes queues, with retries, dead letters and limits for every worker, and look after their messages.
+    /// Manage queues and their messages.
+    ///
+    /// A managed queue is a tube with retries, dead letters and limits that apply to every worker.
     Queues {
         #[command(subcommand)]
         what: Box<QueuesCommand>,
     },
-    /// Work for queues: run a command for each message.
+    /// Run a command for each message of a queue.
     Worker(Box<WorkerArgs>),
-    /// Make queues and schedules what a project file says, and show what changes. Run again it changes nothing.
+    /// Create or update queues and schedules from a file.
+    ///
+    /// Prints the changes. Applying the same file again changes nothing.
     Apply(Box<ApplyArgs>),
-    /// Send the messages of a queue to an address.
+    /// Deliver the messages of a queue to a URL.
     Webhooks {
         #[command(subcommand)]
         what: WebhooksCommand,
     },
-    /// Send messages at times.
+    /// Manage cron and one-time schedules.
     Schedules {
         #[command(subcommand)]
         what: Box<SchedulesCommand>,
     },
-    /// Pause and resume all that the cluster sends by itself: webhooks and schedules.
+    /// Pause or resume all webhooks and schedules.
     Outgoing {
         #[command(subcommand)]
         what: OutgoingCommand,
     },
-    /// Look at tubes and their jobs.
+    /// Inspect, clear and place beanstalkd tubes.
     Tubes {
         #[command(subcommand)]
         what: TubesCommand,
     },
-    /// List and change the members of the cluster.
+    /// List, add and remove cluster members.
     Member {
         #[command(subcommand)]
         what: MemberCommand,
     },
-    /// Let several clusters share their tubes: any client at any node sees one queue.
+    /// Shard tubes across groups of nodes.
+    ///
+    /// Each group is a cluster that stores some of the tubes. Clients can use every tube through any node.
     Group {
         #[command(subcommand)]
         what: GroupCommand,
@@ -93,37 +102,45 @@ pub(crate) enum Command {
         #[command(subcommand)]
         what: UpgradeCommand,
     },
-    /// Bring the cluster to so many voters, one change at a time: nodes whose names end in the highest numbers go, or
-    /// those that are missing are invited.
+    /// Change the number of voters.
+    ///
+    /// Changes one member at a time. Scaling down removes the nodes whose names end in the highest numbers; scaling up
+    /// invites the missing ones.
     Scale {
-        /// 1, 3, 5 or 7: an even number survives no more deaths than one less.
+        /// Number of voters. An even number would tolerate no more failures than the next lower one.
         #[arg(long = "to", value_name = "NODES", value_parser = ["1", "3", "5", "7"])]
         to: String,
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Move jobs in: out of a running server while its clients go on, out of a beanstalkd's log folder, or out of a backup.
-    /// Cut off at any moment it loses none: run it again.
+    /// Import jobs from a server, a binlog or a backup.
+    ///
+    /// Clients of a running source can continue during the import. An interrupted import loses no jobs; run it again to
+    /// continue.
     Import(Box<ImportArgs>),
-    /// Make a backup the log folder of a beanstalkd: the way back.
+    /// Convert a backup to a beanstalkd binlog.
     Export(ExportArgs),
-    /// Make a node write a snapshot of its state now, and wait until it is written.
+    /// Write a snapshot of a node's state.
+    ///
+    /// Waits up to 45 seconds for the snapshot to be written.
     Snapshot {
         #[command(flatten)]
         admin: NodeArgs,
     },
-    /// Keep a copy of all jobs in a file, and look at such files.
+    /// Save, inspect and verify backups.
     Backup {
         #[command(subcommand)]
         what: BackupCommand,
     },
-    /// Make a backup the first node of a new cluster, in an empty data folder. Flags and settings are those of
-    /// `serve`: start it with them afterwards, and the other nodes with empty folders.
+    /// Create a new cluster from a backup.
+    ///
+    /// Writes the first node of the new cluster into an empty data directory. Accepts the flags and settings of
+    /// `serve`. Afterwards, start that node with the same settings, and the other nodes with empty directories.
     Restore {
         /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
-        /// For what runs before each start: do nothing, and succeed, if the folder holds a node or the others' cluster lives; else wait for
-        /// all of `initial_members`, as a new cluster does.
+        /// Succeed without restoring if the directory contains a node or the cluster is running on other nodes;
+        /// otherwise wait for all `initial_members`, as a new cluster does. Intended to run before every start.
         #[arg(long)]
         if_empty: bool,
         /// Print the result as JSON.
@@ -132,10 +149,13 @@ pub(crate) enum Command {
         #[command(flatten)]
         serve: Box<ServeArgs>,
     },
-    /// Go on with what one node has left, when a majority of the cluster is lost for good. Says what that is, and what
-    /// may be lost; changes nothing without --give-up. The node must not run; flags and settings are those of `serve`.
+    /// Create a new cluster from a surviving node.
+    ///
+    /// Use this command when a majority of the nodes is permanently lost. Without --give-up, it only shows what the
+    /// node has and what may be lost. The node must be stopped. Accepts the flags and settings of `serve`.
     Recover {
-        /// Give the cluster up, whose id this command shows, and make the node the first of a new one with all its jobs.
+        /// Abandon the cluster with this ID, which the command prints, and make this node the first node of a new
+        /// cluster with all its jobs.
         #[arg(long, value_name = "CLUSTER")]
         give_up: Option<String>,
         /// Succeed without changes if the data directory is empty or was already recovered from CLUSTER.
@@ -144,7 +164,7 @@ pub(crate) enum Command {
         /// Succeed without changes unless this node's name is NAME, so that all pods can run the same command.
         #[arg(long, value_name = "NAME")]
         only_on: Option<String>,
-        /// Even if the node is quarantined because its state differed from the others'.
+        /// Recover even if the node is quarantined because its state differed from the other replicas.
         #[arg(long)]
         force: bool,
         /// Print JSON.
@@ -153,31 +173,34 @@ pub(crate) enum Command {
         #[command(flatten)]
         serve: Box<ServeArgs>,
     },
-    /// Make a node ready to be stopped: hand leadership over, close its clients' connections.
+    /// Prepare a node for shutdown.
+    ///
+    /// Transfers leadership and closes the node's client connections.
     Drain {
-        /// First wait until the other nodes are a majority, and then until clients have done the jobs that they hold; so many
-        /// seconds in all.
+        /// First wait until the other nodes form a majority and clients have finished their reserved jobs, for at most
+        /// SECONDS in total (240 if no value is given).
         #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "240",
               value_parser = clap::value_parser!(u64).range(1..=604_800))]
         wait: Option<u64>,
         #[command(flatten)]
         admin: NodeArgs,
     },
-    /// Get a quarantined node's data anew from the others: what it held is moved aside, and it joins
-    /// as a new member.
+    /// Replace a quarantined node's data from its peers.
+    ///
+    /// Moves the node's data aside. The node then joins the cluster as a new member.
     Rebuild {
-        /// The data folder of a node that does not run, or is quarantined; without it the node at
-        /// --addr is asked to do it.
+        /// Data directory of a stopped or quarantined node. Without this flag, the node at --addr rebuilds itself.
         #[arg(short = 'b', long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
-        /// Even if the folder is that of the only voter of its cluster, so that nobody else has its
-        /// jobs.
+        /// Rebuild even if the node is the only voter and has the only copy of its jobs.
         #[arg(long, requires = "data_dir")]
         force: bool,
         #[command(flatten)]
         admin: NodeArgs,
     },
-    /// Ask a node whether it is ready; exit code 0 if it is, 1 if not.
+    /// Check whether a node is ready.
+    ///
+    /// Exits with 0 if the node is ready and with 1 if it is not.
     Health {
         /// Retry for up to this long until the node is reachable and ready.
         #[arg(long, value_name = "SECONDS", default_value_t = 0,
@@ -186,90 +209,98 @@ pub(crate) enum Command {
         #[command(flatten)]
         admin: NodeArgs,
     },
-    /// Do nothing until SIGTERM or SIGINT. Keeps a container without a shell running for `kubectl exec`.
+    /// Wait until SIGTERM or SIGINT.
+    ///
+    /// Keeps a container without a shell running for `kubectl exec`.
     Idle,
-    /// Make tokens for who may change a cluster.
+    /// Create access tokens.
     Token {
         #[command(subcommand)]
         what: TokenCommand,
     },
-    /// Check or show the configuration that `serve` would use.
+    /// Validate or print the configuration of `serve`.
     Config {
         #[command(subcommand)]
         what: ConfigCommand,
     },
-    /// Print what makes a shell complete this command line.
+    /// Generate shell completions.
     Completions {
-        /// Which shell.
+        /// Shell to generate completions for.
         shell: clap_complete::Shell,
     },
-    /// Write the manual's pages into a folder: for packages.
+    /// Write the man pages to a directory, for packaging.
     #[command(hide = true)]
     Man {
-        /// A folder that exists.
+        /// An existing directory.
         folder: PathBuf,
     },
 }
 
-/// Tokens for the admin port.
+/// Subcommands of `trellis token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token and print it, this once. What FILE gets tells nobody the token; to take its rights away, remove the
-    /// entry there.
+    /// Create a token and add it to an access file.
+    ///
+    /// The token is printed only once; the file stores only its hash. To revoke the token, remove its entry from the
+    /// file.
     Create {
-        /// Whose it is: the log names it at each change.
+        /// Name of the token's owner, which is logged with each change.
         name: String,
-        /// What it may do, separated by commas: admin (everything), backup; and for the API of queues read, produce,
-        /// consume or admin with :QUEUE or :BEGINNING*.
+        /// Permissions, separated by commas: admin (everything) or backup; for the HTTP API also read, produce, consume
+        /// or admin with :QUEUE or :PREFIX*.
         #[arg(long, value_name = "RIGHT", required = true, value_delimiter = ',')]
         rights: Vec<String>,
-        /// The file that `admin_access` names on the nodes; created if it is missing. With -, the entry is printed
+        /// Access file that the nodes read (`admin_access`). Created if missing. With -, the entry is printed
         /// after the token instead.
         #[arg(long, value_name = "FILE")]
         file: PathBuf,
-        /// After so many days it is no good any more.
+        /// Days until the token expires.
         #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..))]
         days: Option<u32>,
     },
 }
 
-/// What to see of tubes.
+/// Subcommands of `trellis tubes`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TubesCommand {
-    /// List up to 100 tubes with their jobs.
+    /// List up to 100 tubes with their job counts.
     List {
         #[command(flatten)]
         admin: AdminArgs,
-        /// What comes first.
+        /// Sort order.
         #[arg(long, value_enum, default_value = "backlog")]
         sort: TubeOrder,
-        /// Only tubes whose names begin so.
+        /// List only tubes whose name starts with this prefix.
         #[arg(long, default_value = "")]
         prefix: String,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Give tubes without jobs to a group of nodes.
+    /// Assign tubes to a group (shard).
+    ///
+    /// The tubes must have no jobs.
     Place {
-        /// A tube's name, or the beginning of names and *.
+        /// Tube name, or a prefix followed by *.
         pattern: String,
-        /// The group's number; of several, separated by commas, each tube gets one by its name.
+        /// Group number. With several numbers, separated by commas, each tube is assigned to one of them by its name.
         #[arg(long, value_name = "GROUP", required = true, value_delimiter = ',')]
         group: Vec<u16>,
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Take a pattern back that tubes were placed by; those of its tubes that change their group must be empty.
+    /// Remove a placement rule.
+    ///
+    /// Tubes that change their group as a result must be empty.
     Unplace {
-        /// As `trellis group list` shows it.
+        /// Pattern of the rule, as shown by `trellis group list`.
         pattern: String,
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Look at jobs; this changes nothing.
+    /// List jobs without changing them.
     Jobs {
-        /// Of which tube.
+        /// Tube name.
         tube: String,
         #[command(flatten)]
         filter: FilterArgs,
@@ -278,9 +309,9 @@ pub(crate) enum TubesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Delete jobs, but for those that a worker has.
+    /// Delete jobs, except reserved ones.
     Clear {
-        /// Of which tube.
+        /// Tube name.
         tube: String,
         #[command(flatten)]
         filter: FilterArgs,
@@ -291,7 +322,7 @@ pub(crate) enum TubesCommand {
     },
 }
 
-/// Changes of membership, one at a time.
+/// Subcommands of `trellis member`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// List the members.
@@ -302,35 +333,40 @@ pub(crate) enum MemberCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Invite the waiting node whose peer port is at ADDRESS: it catches up, then votes.
+    /// Add a node that is waiting to join.
+    ///
+    /// The node catches up and then becomes a voter.
     Add {
-        /// Its peer address, host:port.
+        /// Peer address of the node, as HOST:PORT.
         address: String,
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Remove a member for good. Its id is never used again.
+    /// Remove a member permanently.
+    ///
+    /// Its ID is never reused.
     Remove {
-        /// Its name or its id (16 hexadecimal digits).
+        /// Member name or ID (16 hexadecimal digits).
         member: String,
-        /// Even if two voters would be left, so that no death of either is survived.
+        /// Remove the member even if that leaves two voters, which tolerate no failure.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Hand leadership over, to MEMBER or to the most advanced voter.
+    /// Transfer leadership to another voter.
     TransferLeader {
-        /// Its name or its id (16 hexadecimal digits).
+        /// Member name or ID (16 hexadecimal digits). Default: the most up-to-date voter.
         member: Option<String>,
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Make a node that never formed a cluster forget the cluster it was bound to; or make a cluster
-    /// of its own out of copied data folders.
+    /// Release a node from a cluster that never formed.
+    ///
+    /// With --new-cluster, create a separate cluster from copied data directories instead.
     Unbind {
-        /// The node in --data-dir, which does not run, becomes a member of a new cluster with all its
-        /// jobs. Without an ID one is drawn and printed: say it for the other copied folders.
+        /// Make the stopped node in --data-dir a member of a new cluster, keeping all its jobs. Without ID, a random
+        /// one is printed; pass it for the other copied directories.
         #[arg(
             long,
             value_name = "ID",
@@ -340,7 +376,7 @@ pub(crate) enum MemberCommand {
             requires = "data_dir"
         )]
         new_cluster: Option<String>,
-        /// The copied data folder.
+        /// Copied data directory.
         #[arg(short = 'b', long, value_name = "DIR", requires = "new_cluster")]
         data_dir: Option<PathBuf>,
         #[command(flatten)]
@@ -348,10 +384,10 @@ pub(crate) enum MemberCommand {
     },
 }
 
-/// What to do with backups.
+/// Subcommands of `trellis backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Save all jobs of the cluster as they are now, while it works.
+    /// Save a backup of a running cluster.
     Save(SaveArgs),
     /// List the backups in a directory, newest first.
     List {
@@ -364,7 +400,9 @@ pub(crate) enum BackupCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Copy a backup and check its checksums, for example into or out of a container that has no shell.
+    /// Copy a backup and verify its checksums.
+    ///
+    /// Also works into or out of a container that has no shell.
     Copy {
         /// A file, a directory for its latest valid backup, or - for standard input.
         source: PathBuf,
@@ -374,7 +412,9 @@ pub(crate) enum BackupCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Say what is in a backup, from its first and last lines.
+    /// Show a summary of a backup.
+    ///
+    /// Uses only its header and trailer; `verify` checks the contents.
     Info {
         /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
@@ -382,7 +422,9 @@ pub(crate) enum BackupCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Read a whole backup and check all that is in it. Needs as much memory as a node with these jobs.
+    /// Verify the contents of a backup.
+    ///
+    /// Needs as much memory as a node with the same jobs.
     Verify {
         /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
@@ -392,19 +434,19 @@ pub(crate) enum BackupCommand {
     },
 }
 
-/// How a backup is saved.
+/// Arguments of `trellis backup save`.
 #[derive(Debug, Args)]
 pub(crate) struct SaveArgs {
-    /// A new file; a folder, in which the backup gets a name with the time; or - for standard output.
+    /// New file, directory in which to create a timestamped file, or - for standard output.
     pub file: PathBuf,
     /// Replace the file if it exists.
     #[arg(long)]
     pub force: bool,
-    /// Keep so many backups of this cluster in the folder FILE: when the new one is whole, delete the oldest of those that
-    /// `save` has named there.
+    /// Keep only the N newest backups of this cluster in the directory FILE. Older ones that `save` named are deleted
+    /// once the new one is complete.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
-    /// Save what the asked node has, even if no majority can say whether that is the newest.
+    /// Save the node's state even if no majority can confirm that it is current.
     #[arg(long)]
     pub stale: bool,
     /// Print the result as JSON.
@@ -414,23 +456,27 @@ pub(crate) struct SaveArgs {
     pub admin: AdminArgs,
 }
 
-/// What to do with an upgrade.
+/// Subcommands of `trellis upgrade`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {
     /// Check that all voters are available, so that restarting one node at a time keeps the quorum.
     Check(CheckArgs),
-    /// Use what the new version brings, now that every member runs it. After that no node can go back to
-    /// the older version; without it the cluster does so by itself after a day.
+    /// Enable the features of the new version.
+    ///
+    /// All members must run the new version, and none can be downgraded afterwards. Without this command, the cluster
+    /// finishes the upgrade by itself after one day.
     Finish {
         #[command(flatten)]
         admin: AdminArgs,
     },
 }
 
-/// What to do with the configuration.
+/// Subcommands of `trellis config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Say whether it has a mistake; exit code 78 if it has.
+    /// Validate the configuration.
+    ///
+    /// Exits with 78 if it is invalid.
     Check {
         /// Do not open the certificate and token files, which may exist only on the node's machine.
         #[arg(long)]
@@ -438,80 +484,80 @@ pub(crate) enum ConfigCommand {
         #[command(flatten)]
         serve: Box<ServeArgs>,
     },
-    /// Print every setting with its value, as a file that `--config` accepts.
+    /// Print the effective settings as a file that `--config` accepts.
     Show(Box<ServeArgs>),
 }
 
 /// Above the flags that only beanstalkd has a meaning for.
-const UNUSED: &str = "beanstalkd's flags that do nothing here";
+const UNUSED: &str = "Ignored beanstalkd flags";
 
-/// What the command line of `serve` may say: a file, and overrides named like its keys.
+/// Arguments of `trellis serve`: a configuration file and overrides of its settings.
 #[derive(Debug, Default, Args)]
 #[command(version, display_name = "trellis", disable_version_flag = true)]
 pub(crate) struct ServeArgs {
-    /// The configuration file (TOML).
+    /// Configuration file (TOML).
     #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Where clients connect: ADDR, ADDR:PORT, tls:ADDR:PORT or unix:PATH; may be given several times.
+    /// Listener for beanstalkd clients: ADDR, ADDR:PORT, tls:ADDR:PORT or unix:PATH. Can be repeated.
     #[arg(short = 'l', long, value_name = "ADDR", value_delimiter = ',')]
     pub listen: Vec<String>,
-    /// The port of each --listen that names none.
+    /// Default port for --listen.
     #[arg(short = 'p', long, value_name = "PORT")]
     pub port: Option<u16>,
-    /// Longest job body accepted, in bytes (at most 67108864).
+    /// Maximum size of a job body in bytes, up to 67108864.
     #[arg(short = 'z', long, value_name = "BYTES")]
     pub body_bytes_max: Option<u64>,
-    /// Become USER once the addresses are bound.
+    /// Switch to USER after binding the ports.
     #[arg(short = 'u', long, value_name = "USER")]
     pub user: Option<String>,
-    /// Say more on standard error; twice: everything.
+    /// Increase log verbosity; -VV logs all debug messages.
     #[arg(short = 'V', action = ArgAction::Count)]
     pub verbose: u8,
-    /// The data folder.
+    /// Data directory.
     #[arg(short = 'b', long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// This node's name: unique in its cluster and stable.
+    /// Node name, which must be stable and unique in the cluster.
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Where the other nodes connect, ADDR:PORT.
+    /// Listener for other nodes, as ADDR:PORT.
     #[arg(long, value_name = "ADDR")]
     pub peer_listen: Option<String>,
-    /// The peer address as others reach it, HOST:PORT.
+    /// Address at which other nodes reach this node.
     #[arg(long, value_name = "HOST:PORT")]
     pub peer_address: Option<String>,
-    /// Where health, metrics and the admin interface are, ADDR:PORT.
+    /// Listener for health checks, metrics and administration, as ADDR:PORT.
     #[arg(long, value_name = "ADDR")]
     pub admin_listen: Option<String>,
-    /// All nodes of the cluster's first boot: NAME=HOST:PORT, separated by commas.
+    /// Founding members of the cluster, separated by commas.
     #[arg(long, value_name = "NAME=HOST:PORT", value_delimiter = ',')]
     pub initial_members: Vec<String>,
-    /// Join the cluster that one of these peer addresses belongs to; never forms a new one.
+    /// Join the cluster at one of these peer addresses, and never form a new one.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub join: Vec<String>,
-    /// Any other key of the configuration file.
+    /// Override any setting of the configuration file. Can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
 
     /// Print the version, as beanstalkd's -v does.
     #[arg(short = 'v', action = ArgAction::Version)]
     pub print_version: Option<bool>,
-    /// beanstalkd's sync interval: accepted, does nothing.
+    /// Ignored (beanstalkd: sync interval).
     #[arg(short = 'f', value_name = "MS", help_heading = UNUSED)]
     pub sync_interval: Option<String>,
-    /// beanstalkd's "never sync": accepted, does nothing.
+    /// Ignored (beanstalkd: never sync).
     #[arg(short = 'F', help_heading = UNUSED)]
     pub never_sync: bool,
-    /// beanstalkd's binlog file size: accepted, does nothing.
+    /// Ignored (beanstalkd: binlog file size).
     #[arg(short = 's', value_name = "BYTES", help_heading = UNUSED)]
     pub binlog_bytes: Option<String>,
-    /// beanstalkd's old "no compaction": accepted, does nothing.
+    /// Ignored (older beanstalkd: disable compaction).
     #[arg(short = 'n', help_heading = UNUSED)]
     pub no_compaction: bool,
-    /// beanstalkd's old "compact": accepted, does nothing.
+    /// Ignored (older beanstalkd: enable compaction).
     #[arg(short = 'c', help_heading = UNUSED)]
     pub compaction: bool,
 
-    /// Set by `trellis local` in its children: end when that process ends.
+    /// Exit when this process exits. `trellis local` sets it for its nodes.
     #[arg(long, value_name = "PID", hide = true)]
     pub die_with_parent: Option<i32>,
 }
@@ -522,22 +568,22 @@ impl ServeArgs {
         let mut said = Vec::new();
         if self.sync_interval.is_some() {
             said.push(
-                "-f does nothing: every change is synced on a majority before it is answered",
+                "-f is ignored: every change is synced on a majority before it is acknowledged",
             );
         }
         if self.never_sync {
             said.push(
-                "-F does nothing: every change is synced on a majority before it is answered",
+                "-F is ignored: every change is synced on a majority before it is acknowledged",
             );
         }
         if self.binlog_bytes.is_some() {
-            said.push("-s does nothing: the log is cut by snapshots, not by a file size");
+            said.push("-s is ignored: the log is truncated after snapshots, not by file size");
         }
         if self.no_compaction {
-            said.push("-n does nothing: the log is compacted in the background");
+            said.push("-n is ignored: the log is compacted in the background");
         }
         if self.compaction {
-            said.push("-c does nothing: the log is compacted in the background anyway");
+            said.push("-c is ignored: the log is always compacted in the background");
         }
         said
     }
@@ -601,28 +647,29 @@ impl ServeArgs {
     }
 }
 
-/// The quick start: several nodes on this machine.
+/// Arguments of `trellis local`.
 #[derive(Debug, Args)]
 pub(crate) struct LocalArgs {
-    /// How many nodes.
+    /// Number of nodes per group.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// How many groups of so many nodes share the tubes; `trellis tubes place` gives them some.
+    /// Number of groups (shards). Assign tubes to them with `trellis tubes place`.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub groups: u16,
-    /// Where their data is: node-0, node-1, … in this folder. Started again, it is found again.
+    /// Directory for the nodes' data (node-0, node-1, …). An existing cluster in it is restarted.
     #[arg(long, value_name = "DIR", default_value = "trellis-data")]
     pub data_dir: PathBuf,
-    /// Node i has its clients' port at PORT+10·i, its peers' one above, its admin port two above, its HTTP API three.
+    /// First port. Node i uses PORT+10*i for clients, and the next three ports for peers, administration and the HTTP
+    /// API.
     #[arg(long, value_name = "PORT", default_value_t = 11300)]
     pub base_port: u16,
-    /// Leave a node that died down (it is started again after 3 s otherwise).
+    /// Do not restart nodes that exit. By default, they are restarted after 3 seconds.
     #[arg(long)]
     pub no_restart: bool,
-    /// A configuration file for all nodes, below what `local` itself sets.
+    /// Configuration file for all nodes. The settings that `local` chooses override it.
     #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
     pub config: Option<PathBuf>,
-    /// A key of the configuration file for all nodes.
+    /// Override a setting on all nodes. Can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
 }

@@ -55,7 +55,7 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     let failed = |error| match error {
         // What came was cut off on its way: another try may do.
         BadBackup::Cut { .. } | BadBackup::Broken(_) | BadBackup::Read(_) => {
-            let why = format!("the backup is not whole, and was not kept: {error}; try again");
+            let why = format!("the backup is incomplete and was discarded: {error}; try again");
             Failure::new(Exit::Temporary, why)
         }
         error => bad(&name, &error),
@@ -139,7 +139,7 @@ pub(crate) fn bad(name: &str, error: &BadBackup) -> Failure {
     };
     let full = match error {
         BadBackup::Write(error) if error.kind() == io::ErrorKind::StorageFull => {
-            "; nothing of it was kept: make room, and try again"
+            "; the partial output was discarded: free some disk space and try again"
         }
         _ => "",
     };
@@ -161,7 +161,7 @@ pub(crate) fn open(file: &Path) -> Result<(String, BackupReader<Box<dyn Read>>),
 
 fn open_file(file: &Path) -> Result<File, Failure> {
     File::open(file).map_err(|error| {
-        let why = format!("{} can't be read: {error}", file.display());
+        let why = format!("cannot read {}: {error}", file.display());
         Failure::new(Exit::Disk, why)
     })
 }
@@ -184,7 +184,7 @@ fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
     if is_whole {
         return Ok(());
     }
-    let why = format!("{name} is not whole: its end is missing");
+    let why = format!("{name} is incomplete: its trailer is missing");
     Err(Failure::new(Exit::Damaged, why))
 }
 
@@ -206,7 +206,7 @@ fn verify(path: &Path, as_json: bool) -> Result<(), Failure> {
     let name = said["file"].as_str().unwrap_or_default();
     match as_json {
         true => print(&format!("{said:#}\n")),
-        false => print(&format!("{name} is sound\n{}", text::described(&said))),
+        false => print(&format!("{name} is valid\n{}", text::described(&said))),
     }
     Ok(())
 }

@@ -81,8 +81,8 @@ pub(crate) fn rebuild(
         return Err(Failure::new(
             Exit::Failed,
             format!(
-                "the node in {} is the only voter of its cluster: nobody else has its jobs, so a new \
-                 member would get none; --force moves them aside all the same",
+                "the node in {} is the only voter of its cluster and has the only copy of its jobs, so a new member \
+                 would start empty; pass --force to move them aside anyway",
                 folder.display()
             ),
         ));
@@ -90,7 +90,8 @@ pub(crate) fn rebuild(
     crate::serve::private();
     let evidence = trellis_store::rebuild(folder).map_err(storage::refused)?;
     print(&format!(
-        "what it held is in {}; started again with initial_members or join, this node joins its cluster as a new member\n",
+        "moved the data to {}; when restarted with initial_members or join, this node joins its cluster as a new \
+         member\n",
         evidence.display()
     ));
     Ok(())
@@ -123,7 +124,7 @@ pub(crate) fn member(what: MemberCommand) -> Result<(), Failure> {
                 return Err(Failure::new(
                     Exit::Usage,
                     format!(
-                        "MEMBER is {member:?}; allowed is a name or an id (16 hexadecimal digits)"
+                        "invalid MEMBER {member:?}; expected a name or an ID (16 hexadecimal digits)"
                     ),
                 ));
             }
@@ -152,15 +153,14 @@ fn found(folder: &Path, id: &str) -> Result<(), Failure> {
         id => ClusterId::parse(&id.to_lowercase())
             .filter(|cluster| *cluster != ClusterId::NONE)
             .ok_or_else(|| {
-                let why = format!("--new-cluster is {id:?}; allowed are 32 hexadecimal digits");
+                let why = format!("invalid --new-cluster {id:?}; expected 32 hexadecimal digits");
                 Failure::new(Exit::Usage, why)
             })?,
     };
     trellis_store::bind_copy(folder, cluster).map_err(storage::refused)?;
     print(&format!(
-        "the node in {} belongs to cluster {cluster}: do the same to the other copied folders with \
-         `--new-cluster={cluster}`, then start all of them with their new addresses in \
-         initial_members\n",
+        "the node in {} now belongs to cluster {cluster}: repeat this for the other copied directories with \
+         `--new-cluster={cluster}`, then start all nodes with their new addresses in initial_members\n",
         folder.display()
     ));
     Ok(())

@@ -9,132 +9,138 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// What the configuration may say: the file's keys are this struct's fields. Every field has a
-/// default; an unknown one is a mistake.
+/// The keys of the configuration file. Every key has a default, and unknown keys are rejected.
 ///
-/// Later layers win: default < file < `TRELLIS_<KEY>` in the environment < flags. In the
-/// environment and in flags a list is written with commas. Nothing below the binary ever sees
-/// one of these: [`Settings`](crate::settings::Settings) is made from it once.
+/// The fields' doc comments are published as `docs/reference/settings.md`. Lower layers never see this type: it is
+/// validated once into [`Settings`](crate::settings::Settings).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Config {
-    /// This node's name, unique in its cluster and stable. Empty: the host's name.
+    /// Node name, which must be stable and unique in the cluster. Empty: the host name.
     pub name: String,
-    /// The data folder; made if it is missing.
+    /// Data directory. It is created if missing and must not contain unrelated files.
     pub data_dir: PathBuf,
-    /// Where clients connect: ADDR, ADDR:PORT, tls:ADDR:PORT or unix:PATH each.
+    /// Listeners for beanstalkd clients: `ADDR`, `ADDR:PORT`, `tls:ADDR:PORT` or `unix:PATH`. Ignored with systemd
+    /// socket activation (`LISTEN_FDS`).
     pub listen: Vec<String>,
-    /// The port of each `listen` that names none.
+    /// Default port for `listen`.
     pub port: u16,
-    /// Where the other nodes connect.
+    /// Listener for other nodes. With remote members, loopback works only if `peer_address` is forwarded to it from
+    /// another port.
     pub peer_listen: String,
-    /// The peer address as the others reach it, HOST:PORT; DNS names are asked again at each
-    /// connect. Empty: the one that `initial_members` gives for `name`, else `peer_listen`.
+    /// `HOST:PORT` advertised to other nodes, which resolve it on each connection. It cannot be 0.0.0.0, or loopback
+    /// with remote members. Empty: this node's entry in `initial_members`, or else `peer_listen`.
     pub peer_address: String,
-    /// Where health, metrics and the admin interface are.
+    /// Listener for health checks, metrics and administration.
     pub admin_listen: String,
-    /// Who needs a token to change something through the admin port: `none`, `remote` (all but programs on this machine)
-    /// or `all`.
+    /// Who needs a token to make changes through the admin port: `none`, `remote` (all clients except those on this
+    /// machine) or `all`.
     pub admin_auth: String,
-    /// The file with the tokens, as `trellis token create` writes it; read again when it changes. Empty: no token is
-    /// known.
+    /// Token file written by `trellis token create`; reloaded on change. Empty: no token file.
     pub admin_access: PathBuf,
-    /// Networks from which clients may connect, such as 10.0.0.0/8. Empty: all.
+    /// Networks from which beanstalkd clients may connect, such as `10.0.0.0/8` or `::1`. Empty: all.
     pub listen_allow: Vec<String>,
     /// Networks of load balancers, whose connections to `listen` must start with a PROXY header. Empty: none.
     pub proxy_protocol_from: Vec<String>,
-    /// Networks from which the other nodes may connect. Empty: all.
+    /// Networks from which other nodes may connect. Empty: all.
     pub peer_allow: Vec<String>,
-    /// Networks from which the admin port may be reached. Empty: all.
+    /// Networks from which the admin port accepts connections. Empty: all.
     pub admin_allow: Vec<String>,
-    /// TLS between nodes: `off`, `both` (with those who know it) or `required`.
+    /// TLS between nodes: `off`, `both` (when the peer supports it) or `required`.
     pub peer_tls: String,
-    /// The folder with this node's `tls.crt` and `tls.key`, and `ca.crt` with the CAs of the others; read again when they
-    /// change.
+    /// Directory with this node's `tls.crt` and `tls.key`, and `ca.crt` with the CAs of its peers; reloaded on change.
     pub peer_tls_dir: PathBuf,
-    /// Names of which the other nodes' certificates must have one. Empty: the name or address at which a node is called.
+    /// A peer's certificate must contain one of these names. Empty: the host name or address that was dialed.
     pub peer_tls_names: Vec<String>,
-    /// The folder with `tls.crt` and `tls.key` for clients (`tls:` in `listen`) and the admin port; read again when they
+    /// Directory with `tls.crt` and `tls.key` for `tls:` listeners, the admin port and the HTTP API; reloaded on
     /// change.
     pub tls_dir: PathBuf,
-    /// What clients with TLS have to show: `any` is nothing, `certificate` one from a CA in `ca.crt`.
+    /// Client authentication on `tls:` listeners: `any` requires none, and `certificate` requires a certificate signed
+    /// by `ca.crt` in `tls_dir`.
     pub tls_clients: String,
-    /// TLS on the admin port: `off`, `both` or `required`.
+    /// TLS on the admin port: `off`, `both` (TLS and plaintext) or `required`.
     pub admin_tls: String,
-    /// Its folder, if that is not `tls_dir`.
+    /// Certificate directory of the admin port. Empty: `tls_dir`.
     pub admin_tls_dir: PathBuf,
-    /// Where the HTTP API of managed queues is, or `off`. If nobody said where, and the address is taken, the
-    /// node runs without it.
+    /// Listener for the HTTP API and the dashboard, or `off`. If the default port is in use, the node starts without
+    /// the API.
     pub api_listen: String,
-    /// Who needs a token for the HTTP API: `none`, `remote` (all but programs on this machine) or `all`. Empty: `none`,
-    /// on loopback only.
+    /// Who needs a token for the HTTP API: `none`, `remote` (all clients except those on this machine) or `all`. Empty
+    /// means `none` and is valid only if `api_listen` is a loopback address.
     pub api_auth: String,
-    /// Names by which browsers may reach the HTTP API, beside its address.
+    /// Host names that the HTTP API accepts without a token, in addition to IP addresses and `localhost`. Prevents DNS
+    /// rebinding.
     pub api_hosts: Vec<String>,
-    /// What a million operations of queues cost, such as 0.40, for `GET /v1/usage`. Empty: nothing is said of it.
+    /// Price per million queue operations for `GET /v1/usage`, such as `"0.40"`. Empty: no prices are reported.
     pub price_per_million: String,
-    /// TLS on the port of the HTTP API: `off`, `both` or `required`.
+    /// TLS on the HTTP API: `off`, `both` (TLS and plaintext) or `required`.
     pub api_tls: String,
-    /// Its folder, if that is not `tls_dir`.
+    /// Certificate directory of the HTTP API. Empty: `tls_dir`.
     pub api_tls_dir: PathBuf,
-    /// Where clients of Adf.QueueServer connect, or `off`.
+    /// Listener for Adf.QueueServer clients, or `off`.
     pub adf_listen: String,
-    /// How long their pulls wait for a message over HTTP, in seconds.
+    /// How long an Adf pull over HTTP waits for a message, in seconds.
     pub adf_wait_s: u64,
-    /// How long they may keep a message that they pulled over HTTP, in seconds.
+    /// Visibility timeout of an Adf pull over HTTP, in seconds.
     pub adf_timeout_s: u64,
-    /// Networks beside the internet to which webhooks may be sent, such as 10.1.0.0/16.
+    /// Private networks that webhooks may reach, such as `10.1.0.0/16`. Must match on all nodes.
     pub push_allow: Vec<String>,
-    /// The time zone of schedules that name none.
+    /// Default time zone of schedules.
     pub schedule_zone: String,
-    /// All nodes of the first boot, NAME=HOST:PORT each. Empty: a cluster of one.
+    /// Founding members, each as `NAME=HOST:PORT`. Must match on all nodes. Empty: a single-node cluster.
     pub initial_members: Vec<String>,
-    /// Peer addresses of a cluster to join; such a node never forms one.
+    /// Peer addresses of an existing cluster to join. The node never forms its own.
     pub join: Vec<String>,
-    /// Whether a node that was removed joins again, as a new member, when it is started again. Also lets a node that
-    /// `initial_members` does not name join those members.
+    /// Instead of exiting, a removed node idles; on restart, it moves its data to `evidence/` and joins as a new
+    /// member. Also lets a node that is not in `initial_members` join those members. Intended for Kubernetes.
     pub rejoin: bool,
-    /// Longest job body in bytes; the same on all nodes.
+    /// Maximum size of a job body in bytes, up to 64 MiB. Must match on all nodes.
     pub body_bytes_max: u32,
-    /// Client connections of this node.
+    /// Maximum number of client connections; further ones are accepted and closed. Lowered, with a log message, to fit
+    /// the file descriptor limit.
     pub connections_max: usize,
-    /// Bytes of memory that this node may use. 0: what its control group allows, or the machine has.
+    /// Memory budget in bytes, at least 128 MiB. Set it when nodes share a machine (`trellis local` does). 0: the
+    /// cgroup limit, or else the system's memory.
     pub memory_bytes_max: u64,
-    /// `linearizable` (asks the leader) or `local` (never older than what this node has told).
+    /// `linearizable` confirms reads with the leader. `local` does not, but its results are never older than this
+    /// node's earlier replies.
     pub reads: String,
-    /// How long a silent node keeps its sessions' reservations, in milliseconds.
+    /// How long an unreachable node's clients keep their reservations, in milliseconds. From 2.5 × (`election_max_ms` +
+    /// `heartbeat_ms` + 100), so that connections survive elections, to one hour.
     pub node_lease_ms: u64,
-    /// How long a command waits for a majority before its client gets an error, in milliseconds.
+    /// How long a command waits for a majority before it fails, in milliseconds: 100 ms to one hour.
     pub commit_timeout_ms: u64,
-    /// Interval of the leader's heartbeats, in milliseconds.
+    /// Interval between the leader's heartbeats, in milliseconds: 10 to 10,000.
     pub heartbeat_ms: u64,
-    /// Shortest election time-out, in milliseconds.
+    /// Minimum election timeout in milliseconds: twice `heartbeat_ms` to one minute. Lower values speed up failover but
+    /// cause more elections under load.
     pub election_min_ms: u64,
-    /// Longest election time-out, in milliseconds.
+    /// Maximum election timeout in milliseconds: above `election_min_ms`, up to two minutes.
     pub election_max_ms: u64,
-    /// Free bytes of disk below which the cluster refuses puts …
+    /// Free space in bytes below which a node's disk counts as low. The smaller of this and `disk_low_percent` applies.
+    /// Puts are refused when no majority has enough space.
     pub disk_low_bytes: u64,
-    /// … or this share of the disk, whichever is less, in percent.
+    /// The low-disk threshold as a percentage of the disk; see `disk_low_bytes`.
     pub disk_low_percent: u8,
-    /// Longest time that a cold start of the whole cluster may advance the cluster's clock, in
-    /// hours.
+    /// Maximum advance of cluster time after a restart of all nodes, in hours.
     pub downtime_max_hours: u64,
-    /// A silent client's socket is first probed after this many seconds.
+    /// Seconds of inactivity before the first TCP keepalive probe to a client. The keepalive defaults detect a dead
+    /// client in 30 s.
     pub keepalive_idle_s: u64,
-    /// Seconds between two probes.
+    /// Seconds between keepalive probes.
     pub keepalive_interval_s: u64,
-    /// Probes that may stay unanswered.
+    /// Number of unanswered keepalive probes after which the connection is closed.
     pub keepalive_probes: u32,
-    /// How long bytes sent to a client may stay unacknowledged, in seconds; longer, if the probes
-    /// take longer.
+    /// How long data sent to a client may remain unacknowledged, in seconds. Raised to the total keepalive time if that
+    /// is longer.
     pub user_timeout_s: u64,
-    /// How long a drain may take before the process ends anyway, in seconds.
+    /// Maximum duration of a graceful shutdown, in seconds.
     pub drain_timeout_s: u64,
-    /// Become this user once the addresses are bound. Empty: stay.
+    /// User to switch to after binding the ports. Empty: the user does not change.
     pub user: String,
-    /// What to log: `error`, `warn`, `info`, `debug`, `trace`, or a tracing filter.
+    /// Log level: `error`, `warn`, `info`, `debug`, `trace`, `off` or a tracing filter.
     pub log: String,
-    /// `text` or `json`.
+    /// Log format: `text` or `json`. Also applies to the exit message.
     pub log_format: String,
 }
 
@@ -252,7 +258,7 @@ impl fmt::Display for Mistake {
         if !place.is_empty() {
             write!(f, " ({place})")?;
         }
-        write!(f, "; allowed is {allowed}")
+        write!(f, "; expected {allowed}")
     }
 }
 
@@ -303,11 +309,7 @@ pub(crate) fn read(args: &ServeArgs) -> Result<Said, Mistake> {
         Some(path) => {
             let place = path.display().to_string();
             let text = fs::read_to_string(path).map_err(|error| {
-                Mistake::new(
-                    "--config",
-                    format!("{place} ({error})"),
-                    "a file that can be read",
-                )
+                Mistake::new("--config", format!("{place} ({error})"), "a readable file")
             })?;
             Some((place, text))
         }
@@ -319,7 +321,7 @@ pub(crate) fn read(args: &ServeArgs) -> Result<Said, Mistake> {
     });
     let flags = args
         .overrides()
-        .map_err(|found| Mistake::new("--set", found, "KEY=VALUE with a key of the file"))?;
+        .map_err(|found| Mistake::new("--set", found, "KEY=VALUE, where KEY is a setting"))?;
     layer(file, environment.collect(), flags)
 }
 
@@ -369,7 +371,11 @@ fn layer(
     }
 
     said.config = merged.try_into().map_err(|error: toml::de::Error| {
-        Mistake::new("?", one_line(error.message()), "see docs/operations.md")
+        Mistake::new(
+            "?",
+            one_line(error.message()),
+            "the settings in docs/reference/settings.md",
+        )
     })?;
     Ok(said)
 }
@@ -386,7 +392,7 @@ fn put(
         let known: Vec<&str> = merged.keys().map(String::as_str).collect();
         return Err(Mistake {
             key: format!("\"{key}\""),
-            found: "no setting".to_owned(),
+            found: "not a setting".to_owned(),
             place: place.to_owned(),
             allowed: format!("one of {}", known.join(", ")),
         });
@@ -441,16 +447,16 @@ fn allowed_for(key: &str, message: &str) -> String {
         "disk_low_percent" => (0, 90),
         _ => return allowed_by(message),
     };
-    format!("a whole number from {} to {}", range.0, range.1)
+    format!("an integer from {} to {}", range.0, range.1)
 }
 
 /// Turns serde's "invalid type: string "x", expected u32" into what may stand there.
 fn allowed_by(message: &str) -> String {
     match message.rsplit_once("expected ") {
-        Some((_, "u8")) => "a whole number from 0 to 255".to_owned(),
-        Some((_, "u16")) => "a whole number from 0 to 65535".to_owned(),
-        Some((_, "u32")) => "a whole number from 0 to 4294967295".to_owned(),
-        Some((_, "u64" | "usize")) => "a whole number, not negative".to_owned(),
+        Some((_, "u8")) => "an integer from 0 to 255".to_owned(),
+        Some((_, "u16")) => "an integer from 0 to 65535".to_owned(),
+        Some((_, "u32")) => "an integer from 0 to 4294967295".to_owned(),
+        Some((_, "u64" | "usize")) => "a non-negative integer".to_owned(),
         Some((_, "a sequence")) => "a list of strings".to_owned(),
         Some((_, "a boolean")) => "true or false".to_owned(),
         Some((_, other)) => other.to_owned(),
@@ -531,22 +537,22 @@ mod tests {
         check(
             file("port = \"x\""),
             &[],
-            "configuration: port is \"x\" (t.toml); allowed is a whole number from 0 to 65535",
+            "configuration: port is \"x\" (t.toml); expected an integer from 0 to 65535",
         );
         check(
             file("prot = 1"),
             &[],
-            "configuration: \"prot\" is no setting (t.toml); allowed is one of ",
+            "configuration: \"prot\" is not a setting (t.toml); expected one of ",
         );
         check(
             None,
             &[("TRELLIS_BODY_BYTES_MAX", "-1")],
-            "configuration: body_bytes_max is -1 (TRELLIS_BODY_BYTES_MAX); allowed is a whole number from 0 to 67108864",
+            "configuration: body_bytes_max is -1 (TRELLIS_BODY_BYTES_MAX); expected an integer from 0 to 67108864",
         );
         check(
             None,
             &[("TRELLIS_HEARTBEAT", "5")],
-            "configuration: \"heartbeat\" is no setting",
+            "configuration: \"heartbeat\" is not a setting",
         );
         check(
             file("port = "),

@@ -32,7 +32,7 @@ pub(crate) fn waiting(admin: &NodeArgs, seconds: u64) -> Result<(), Failure> {
         if Instant::now() >= until {
             return Err(Failure::new(
                 Exit::Failed,
-                format!("not drained in time: {said}"),
+                format!("the drain timed out: {said}"),
             ));
         }
         thread::sleep(ASK_AGAIN);

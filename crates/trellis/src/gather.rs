@@ -65,18 +65,18 @@ impl Gather {
         gauges.extend(tubes.gauges());
         gauges.push((
             "client_connections_max",
-            "Client connections that this node takes at most",
+            "Maximum number of client connections on this node",
             whole(self.connections_max as u64),
         ));
         gauges.push((
             "backup_timestamp_seconds",
-            "When a backup read from this node was last kept, in seconds since 1970; 0 if none was since its start",
+            "Unix time of the last backup saved from this node; 0 if there was none since startup",
             whole(self.backups.last_kept()),
         ));
         gauges.extend(resident_bytes().map(|bytes| {
             (
                 "process_resident_memory_bytes",
-                "Memory that this process occupies",
+                "Resident memory of this process",
                 whole(bytes),
             )
         }));
@@ -115,19 +115,19 @@ pub(crate) fn without_node(name: &str, is_out: bool) -> Metrics {
 }
 
 fn ready(is_ready: bool) -> (&'static str, &'static str, i64) {
-    let meaning = "Whether clients should be sent here, as /readyz says";
+    let meaning = "Whether this node is ready for clients, as reported by /readyz";
     ("ready", meaning, is_ready.into())
 }
 
 fn draining(is_draining: bool) -> (&'static str, &'static str, i64) {
-    let meaning = "Whether this node is on its way out";
+    let meaning = "Whether this node is draining";
     ("draining", meaning, is_draining.into())
 }
 
 fn quarantined(is_out: bool) -> (&'static str, &'static str, i64) {
     (
         "quarantined",
-        "Whether this node took itself out because its data is not to be relied upon",
+        "Whether this node has quarantined itself because its data may be incorrect",
         is_out.into(),
     )
 }
@@ -196,12 +196,12 @@ impl Tubes {
         [
             (
                 "tubes_paused",
-                "Paused tubes, among the first thousand",
+                "Paused tubes among the first 1,000 tubes",
                 self.paused,
             ),
             (
                 "ready_age_seconds",
-                "Greatest age of a ready job that is next in its tube, among the first thousand tubes",
+                "Maximum age of a tube's next ready job among the first 1,000 tubes",
                 whole(self.ready_age),
             ),
         ]
@@ -257,44 +257,44 @@ fn gauges(
         quarantined(status.quarantined.is_some()),
         (
             "cluster_forked",
-            "Whether another cluster serves that this one has taken the place of, or the other way round",
+            "Whether this cluster and its predecessor or successor are both serving clients",
             status.forked.is_some().into(),
         ),
         (
             "raft_is_leader",
-            "Whether this node leads, with a majority behind it",
+            "Whether this node is the leader and is acknowledged by a majority",
             status.leads.into(),
         ),
         (
             "raft_has_leader",
-            "Whether this node hears a leader",
+            "Whether this node is in contact with a leader",
             status.leader.is_some().into(),
         ),
-        ("raft_term", "The newest term known", whole(status.term)),
+        ("raft_term", "Latest known raft term", whole(status.term)),
         (
             "raft_last_log_index",
-            "The last index in the log",
+            "Last index in the log",
             whole(status.last_log),
         ),
         (
             "raft_commit_index",
-            "The last committed index known",
+            "Last known committed index",
             whole(status.committed),
         ),
         (
             "raft_applied_index",
-            "The last applied index",
+            "Last applied index",
             whole(status.applied),
         ),
         (
             "raft_flushed_index",
-            "The last index on this node's disk",
+            "Last index on this node's disk",
             whole(status.flushed),
         ),
-        ("raft_voters", "Members that vote", whole(voters)),
+        ("raft_voters", "Voting members", whole(voters)),
         (
             "raft_learners",
-            "Members that do not vote yet",
+            "Members that are not voters yet",
             whole(learners),
         ),
         ready(status.ready),
@@ -306,23 +306,23 @@ fn gauges(
         ),
         (
             "client_producers",
-            "Open connections that have put",
+            "Open connections that have sent a put",
             whole(counters.producers),
         ),
         (
             "client_workers",
-            "Open connections that have reserved",
+            "Open connections that have sent a reserve",
             whole(counters.workers),
         ),
         (
             "waits",
-            "Parked reserves in the cluster",
+            "Waiting reserve commands in the cluster",
             whole(server.waiting),
         ),
         ("tubes", "Tubes in the cluster", whole(server.tubes)),
         (
             "jobs_urgent",
-            "Ready jobs of priority below 1024",
+            "Ready jobs with a priority below 1024",
             whole(server.urgent),
         ),
         (
@@ -332,7 +332,7 @@ fn gauges(
         ),
         (
             "jobs_reserved",
-            "Held jobs in the cluster",
+            "Reserved jobs in the cluster",
             whole(server.reserved),
         ),
         (
@@ -347,42 +347,42 @@ fn gauges(
         ),
         (
             "job_bytes",
-            "Body bytes of all jobs",
+            "Total size of all job bodies",
             whole(server.job_bytes),
         ),
         (
             "puts_refused",
-            "Whether all nodes refuse puts for want of disk or memory",
+            "Whether all nodes refuse puts for lack of disk space or memory",
             status.puts_refused.into(),
         ),
         (
             "jobs_max",
-            "The most jobs that the smallest member's memory holds",
+            "Maximum number of jobs that fit into the smallest member's memory",
             whole(status.jobs_max),
         ),
         (
             "job_bytes_max",
-            "The most bytes of bodies that the disks of a majority hold",
+            "Maximum total size of bodies that fits on the disks of a majority",
             whole(status.job_bytes_max),
         ),
         (
             "left_out",
-            "Whether the cluster goes on without this node, whose disk is short",
+            "Whether the cluster continues without this node because it is low on disk space",
             status.left_out.into(),
         ),
         (
             "puts_refused_here",
-            "Whether puts of this node's own clients are refused (SIGUSR1)",
+            "Whether this node refuses puts from its own clients (SIGUSR1)",
             status.puts_refused_here.into(),
         ),
         (
             "feature_level",
-            "The replicated feature level",
+            "Feature level of the cluster",
             server.feature_level.into(),
         ),
         (
             "storage_disk_free_bytes",
-            "Free bytes of this node's volume",
+            "Free space on this node's volume",
             whole(disk.free),
         ),
         (
@@ -401,18 +401,18 @@ fn totals(
     vec![
         (
             "client_connections_accepted",
-            "Client connections since the start",
+            "Client connections since startup",
             counters.connections_total,
         ),
         ("put", "Jobs accepted by the cluster", server.total_jobs),
         (
             "job_timeouts",
-            "Holds that ran out of time",
+            "Reservations that timed out",
             server.job_timeouts,
         ),
         (
             "digest_mismatches",
-            "Times that two replicas differed",
+            "Mismatches detected between two replicas",
             status.digest_mismatches,
         ),
     ]

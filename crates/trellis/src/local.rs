@@ -103,7 +103,8 @@ impl Local {
             .ok_or_else(|| {
                 Failure::new(
                     Exit::Usage,
-                    format!("--base-port is {}; allowed is a port that leaves room for {all} nodes below 65536", args.base_port),
+                    format!("invalid --base-port {}; expected a port low enough that the ports of {all} nodes stay \
+                         below 65536", args.base_port),
                 )
             })?;
         let members: Vec<String> = ports
@@ -188,7 +189,7 @@ impl Local {
                 _ = terminate.recv() => None,
                 _ = hang_up.recv() => None,
                 _ = refuse_puts.recv() => {
-                    say!("SIGUSR1: every node is told to refuse puts until it is started again");
+                    say!("SIGUSR1: all nodes refuse puts until they are restarted");
                     tell_all(&pids, Signal::USR1);
                     continue;
                 }
@@ -211,7 +212,7 @@ impl Local {
                 }
                 Happening::Joined(joined) => {
                     if let Err(why) = joined {
-                        say!("the groups are not joined: {why}");
+                        say!("cannot connect the groups: {why}");
                     } else {
                         let clients: Vec<String> = self
                             .nodes
@@ -219,7 +220,7 @@ impl Local {
                             .map(|node| format!("127.0.0.1:{}", node.ports.clients))
                             .collect();
                         say!(
-                            "cluster ready after {:.1} s: connect any beanstalkd client to {}; Ctrl-C stops it",
+                            "cluster ready after {:.1} s: connect any beanstalkd client to {}; press Ctrl-C to stop",
                             begin.elapsed().as_secs_f32(),
                             clients.join(" or ")
                         );
@@ -242,12 +243,12 @@ impl Local {
                         stop(&mut pids, &mut happenings).await;
                         return Err(Failure::new(
                             exit,
-                            format!("node {index} does not start ({how})"),
+                            format!("node {index} failed to start ({how})"),
                         ));
                     }
                     if self.restart {
                         say!(
-                            "node {index} ended ({how}); it is started again in {} s",
+                            "node {index} exited ({how}); restarting it in {} s",
                             RESTART_AFTER.as_secs()
                         );
                         let tell = tell.clone();
@@ -257,9 +258,9 @@ impl Local {
                             let _ = tell.send(Happening::StartAgain(at)).await;
                         });
                     } else {
-                        say!("node {index} ended ({how})");
+                        say!("node {index} exited ({how})");
                         if pids.iter().all(Option::is_none) {
-                            return Err(Failure::new(Exit::Temporary, "no node is left"));
+                            return Err(Failure::new(Exit::Temporary, "all nodes have exited"));
                         }
                     }
                 }
@@ -301,7 +302,7 @@ impl Local {
             Failure::new(
                 Exit::DataDir,
                 format!(
-                    "cannot make the data folder {}: {error}",
+                    "cannot create the data directory {}: {error}",
                     node.folder.display()
                 ),
             )

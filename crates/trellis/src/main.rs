@@ -1,8 +1,7 @@
-//! Layer 7: the one binary. Assembles a node from the layers below, reads its configuration, and
-//! talks to running nodes.
+//! Layer 8: the `trellis` binary. It reads the configuration, assembles a node from the lower layers, and dispatches
+//! commands.
 //!
-//! Architecture invariant: only this crate and `cli` read the command line and the environment; the server crates get validated
-//! settings.
+//! Only this crate and `cli` read the command line and the environment; the server crates receive validated settings.
 
 mod args;
 mod backup;
@@ -19,6 +18,8 @@ mod others;
 mod ports;
 mod progress;
 mod recover;
+#[cfg(test)]
+mod reference;
 mod restore;
 mod serve;
 mod settings;
@@ -28,7 +29,7 @@ mod utc;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::FromArgMatches as _;
 use trellis_cli::{
     admin::{groups, scale, top, upgrade},
     exit, outgoing, project, queues, worker,
@@ -47,7 +48,8 @@ use settings::Settings;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let matches = args::help::command().try_get_matches();
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => {
             // `--help` and `--version` come here too.
@@ -177,7 +179,7 @@ fn config_command(what: ConfigCommand) -> Result<(), Failure> {
             if !skip_files {
                 Guards::open(&settings)?;
             }
-            println!("the configuration of {} is sound", settings.name);
+            println!("the configuration of {} is valid", settings.name);
         }
         ConfigCommand::Show(args) => {
             let (said, settings) = settings_of(&args)?;

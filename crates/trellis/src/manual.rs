@@ -2,17 +2,16 @@
 
 use std::{io, path::Path};
 
-use clap::CommandFactory as _;
 use clap_complete::Shell;
 
 use crate::{
-    args::Cli,
+    args::help,
     exit::{Exit, Failure},
 };
 
 /// `trellis completions SHELL`
 pub(crate) fn completions(shell: Shell) {
-    clap_complete::generate(shell, &mut Cli::command(), "trellis", &mut io::stdout());
+    clap_complete::generate(shell, &mut help::command(), "trellis", &mut io::stdout());
 }
 
 /// `trellis man DIR`: `trellis.1`, and a page for each command.
@@ -22,7 +21,7 @@ pub(crate) fn completions(shell: Shell) {
 /// That a file can't be written there.
 pub(crate) fn pages(folder: &Path) -> Result<(), Failure> {
     // `serve -v` calls itself as beanstalkd does; a page needs a name of its own.
-    let named = Cli::command()
+    let named = help::command()
         .mut_subcommand("serve", |serve| serve.display_name("trellis-serve"))
         .mut_subcommand("config", |config| {
             config

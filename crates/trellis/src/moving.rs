@@ -41,7 +41,7 @@ pub(crate) fn import(args: &ImportArgs) -> Result<(), Failure> {
             stored::import(args, path, store)
         }
         (None, None, None) => {
-            let why = "--from, --binlog or --backup is missing";
+            let why = "one of --from, --binlog and --backup is required";
             Err(Failure::new(Exit::Usage, why))
         }
     }

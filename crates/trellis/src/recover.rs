@@ -81,7 +81,7 @@ pub(crate) fn run(
     }
     let name = survivor.identity().name.clone();
     let new = survivor.go_on_alone().map_err(|error| {
-        let why = format!("{} can't be written: {error}", folder.display());
+        let why = format!("cannot write {}: {error}", folder.display());
         Failure::new(Exit::Disk, why)
     })?;
     if as_json {
@@ -90,8 +90,8 @@ pub(crate) fn run(
         print(&format!("{said:#}\n"));
     } else {
         print(&format!(
-            "{name} is the first node of cluster {new}, with all that it had: start it, and the others with empty folders \
-             (`trellis rebuild --data-dir DIR` moves aside what they have)\n"
+            "{name} is now the first node of cluster {new} and has kept all its data: start it, then start the \
+             other nodes with empty directories (`trellis rebuild --data-dir DIR` moves their data aside)\n"
         ));
     }
     Ok(())
@@ -125,7 +125,7 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
     let present: Vec<_> = present(survivor, others).collect();
     if let Some((member, _)) = present.iter().find(|(_, seen)| seen.leader.is_some()) {
         return Some(format!(
-            "{} has a leader: the cluster lives; start this node, or give it an empty folder",
+            "{} has a leader, so the cluster is still running; start this node, or give it an empty directory",
             member.name
         ));
     }
@@ -138,9 +138,9 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
             .map(|(member, _)| member.name.as_str())
             .collect();
         return Some(match names.is_empty() {
-            true => "this node needs nobody else: start it".to_owned(),
+            true => "this node is a majority by itself: start it".to_owned(),
             false => format!(
-                "with {} it is a majority: start this node, and nothing is lost",
+                "this node forms a majority with {}: start it, and no data is lost",
                 names.join(", ")
             ),
         });
@@ -148,7 +148,7 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
     let newer = |seen: &Sighting| is_newer(seen.last, survivor.last());
     if let Some((member, seen)) = present.iter().find(|(_, seen)| newer(seen)) {
         return Some(format!(
-            "{} at {} has a newer log, up to {}: stop it, and recover that one",
+            "{} at {} has a newer log, up to {}: stop that node and recover it instead",
             member.name,
             member.address,
             shown(seen.last)
@@ -156,7 +156,7 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
     }
     match survivor.quarantined() {
         Some(why) if !force => Some(format!(
-            "this node is quarantined: {why}; recover another one, or say --force"
+            "this node is quarantined: {why}; recover another node, or pass --force"
         )),
         _ => None,
     }
@@ -183,9 +183,9 @@ fn facts(survivor: &Survivor, cluster: &str, others: &Others) -> Value {
         let is_present = present(survivor, others).any(|(it, _)| it.id == member.id);
         let says = match heard {
             Ok(seen) if is_present => {
-                format!("answers, and hears no leader; its log ends with {}", shown(seen.last))
+                format!("responds but has no leader; its log ends with {}", shown(seen.last))
             }
-            Ok(_) => "is somebody else now".to_owned(),
+            Ok(_) => "the address now belongs to another node".to_owned(),
             Err(why) => why.clone(),
         };
         json!({ "name": member.name, "address": member.address, "present": is_present, "says": says })
@@ -231,11 +231,11 @@ fn described(said: &Value, folder: &Path) -> String {
         ));
     }
     lines.push_str(&match said["refused"].as_str() {
-        Some(why) => format!("nothing is to be recovered: {why}\n"),
+        Some(why) => format!("recovery refused: {why}\n"),
         None => format!(
-            "what clients were told after {} without this node's knowledge is lost. If other nodes are left, run this on \
-             each, and recover the one whose log ends with the highest term, then index.\nto go on with this one: \
-             trellis recover --data-dir {} --give-up {}\n",
+            "changes acknowledged after {} that did not reach this node will be lost. If other nodes survive, run \
+             this command on each and recover the one whose log ends with the highest term, then index.\nto recover \
+             this node: trellis recover --data-dir {} --give-up {}\n",
             text("last_at"),
             folder.display(),
             text("cluster"),

@@ -52,8 +52,8 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
     let head = reader.head().clone();
     if !as_json {
         eprintln!(
-            "restoring {name}, written {} ({} ago): jobs that were done since run again, and jobs that came since are \
-             missing",
+            "restoring {name}, written {} ({} ago): jobs completed since then will run again, and jobs added since \
+             then are missing",
             utc::shown(head.written),
             utc::age(head.written)
         );
@@ -80,8 +80,8 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
         return Ok(());
     }
     print(&format!(
-        "{} jobs are in {}, as cluster {}: start {} with `trellis serve` and these settings, and the other nodes with \
-         empty folders\n",
+        "restored {} jobs to {} as cluster {}: start {} with `trellis serve` and the same settings, and the other \
+         nodes with empty directories\n",
         restored.jobs,
         folder.display(),
         restored.cluster,
@@ -98,7 +98,10 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
 fn nothing_to_do(settings: &Settings, if_empty: bool) -> Result<Option<String>, Failure> {
     let folder = &settings.data_dir;
     if if_empty && holds_node(folder) {
-        return Ok(Some(format!("{} holds a node already", folder.display())));
+        return Ok(Some(format!(
+            "{} already contains a node",
+            folder.display()
+        )));
     }
     let begun = Instant::now();
     loop {
@@ -110,12 +113,12 @@ fn nothing_to_do(settings: &Settings, if_empty: bool) -> Result<Option<String>, 
         if let Some((address, cluster)) = formed.next() {
             let lives = format!("{address} is a node of cluster {cluster}");
             return match if_empty {
-                true => Ok(Some(format!("{lives}, which this one can join"))),
+                true => Ok(Some(format!("{lives}, which this node can join"))),
                 false => Err(Failure::new(
                     Exit::Failed,
                     format!(
-                        "{lives}: stop all nodes of the old cluster first, or both would do the same jobs; for a trial \
-                         beside it give this node an initial_members of its own"
+                        "{lives}: stop all nodes of the old cluster first, or both clusters would run the same \
+                         jobs; to test a restore alongside it, give this node a separate initial_members"
                     ),
                 )),
             };
@@ -128,11 +131,11 @@ fn nothing_to_do(settings: &Settings, if_empty: bool) -> Result<Option<String>, 
             return Ok(None);
         };
         if begun.elapsed() > OTHERS_WITHIN {
-            let why = format!("not every initial member answers ({silent})");
+            let why = format!("some initial members do not respond ({silent})");
             return Err(Failure::new(Exit::Temporary, why));
         }
         eprintln!(
-            "waiting for all initial members to answer, in case their cluster lives ({silent})"
+            "waiting for all initial members to respond, in case their cluster is still running ({silent})"
         );
         thread::sleep(ASK_AGAIN);
     }

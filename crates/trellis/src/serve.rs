@@ -60,7 +60,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     let door = if sockets.is_empty() {
         Door::bind(door_settings(&settings))
     } else {
-        tracing::info!("clients connect where the service manager listens: `listen` and `port` are not looked at");
+        tracing::info!("using the service manager's sockets; ignoring `listen` and `port`");
         Door::inherit(door_settings(&settings), sockets)
     }
     .map_err(|error| Failure::new(Exit::System, format!("{error} (listen)")))?;
@@ -68,7 +68,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     private();
     let in_use = |key: &str, address, error: io::Error| {
         let why = match error.kind() {
-            io::ErrorKind::AddrInUse => "another process does".to_owned(),
+            io::ErrorKind::AddrInUse => "another process is using the address".to_owned(),
             _ => error.to_string(),
         };
         let why = format!("cannot listen on {address}: {why} ({key})");
@@ -82,7 +82,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
             Ok(port) => Some(port),
             Err(error) if api.is_default => {
                 let address = api.address;
-                tracing::info!(%error, "no HTTP API here: {address} can't be had; api_listen sets another one");
+                tracing::info!(%error, "starting without the HTTP API: cannot listen on {address}; set api_listen to use another address");
                 None
             }
             Err(error) => return Err(in_use("api_listen", api.address, error)),
@@ -208,7 +208,7 @@ fn within(descriptors: Option<usize>, connections_max: usize) -> usize {
         tracing::info!(
             descriptors = have,
             connections_max = allowed,
-            "fewer connections than configured: raise the limit of descriptors (ulimit -n)"
+            "the connection limit is lower than configured: raise the file descriptor limit (ulimit -n)"
         );
     }
     allowed.min(connections_max)
@@ -228,7 +228,7 @@ fn api_connections(descriptors: Option<usize>, clients: usize) -> usize {
 /// Ends this process when its parent ends.
 fn die_with(parent: i32) -> Result<(), Failure> {
     use rustix::process::{Signal, getppid, set_parent_process_death_signal};
-    let orphan = || Failure::new(Exit::System, "the process that started this node is gone");
+    let orphan = || Failure::new(Exit::System, "the parent process has exited");
     set_parent_process_death_signal(Some(Signal::TERM))
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
     // It may have ended before we asked to be told.
@@ -241,10 +241,10 @@ fn die_with(parent: i32) -> Result<(), Failure> {
 /// Gives up this user's rights for those of `name`, and of its groups.
 fn become_user(name: &str) -> Result<(), Failure> {
     let failed =
-        |why: String| Failure::new(Exit::System, format!("cannot become user {name}: {why}"));
+        |why: String| Failure::new(Exit::System, format!("cannot switch to user {name}: {why}"));
     let user = unistd::User::from_name(name)
         .map_err(|error| failed(error.to_string()))?
-        .ok_or_else(|| failed("there is no such user".to_owned()))?;
+        .ok_or_else(|| failed("no such user".to_owned()))?;
     if user.uid == unistd::geteuid() {
         return Ok(());
     }

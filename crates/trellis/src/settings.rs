@@ -158,7 +158,7 @@ impl Settings {
                 return Err(Mistake::new(
                     "initial_members",
                     quoted(text),
-                    "NAME=HOST:PORT each",
+                    "entries of the form NAME=HOST:PORT",
                 ));
             };
             check_name("initial_members", member)?;
@@ -166,8 +166,8 @@ impl Settings {
             if initial_members.values().any(|other| other == address) {
                 return Err(Mistake::new(
                     "initial_members",
-                    format!("{address} twice"),
-                    "each address once",
+                    format!("a list with {address} twice"),
+                    "unique addresses",
                 ));
             }
             if initial_members
@@ -176,8 +176,8 @@ impl Settings {
             {
                 return Err(Mistake::new(
                     "initial_members",
-                    format!("{member} twice"),
-                    "each name once",
+                    format!("a list with {member} twice"),
+                    "unique names",
                 ));
             }
         }
@@ -194,7 +194,7 @@ impl Settings {
             return Err(Mistake::new(
                 "name",
                 quoted(&name),
-                format!("a name out of initial_members ({})", names.join(", ")),
+                format!("a name listed in initial_members ({})", names.join(", ")),
             ));
         }
         let peer_address = if !config.peer_address.is_empty() {
@@ -248,21 +248,21 @@ impl Settings {
             heartbeat * 2,
             60_000,
         )
-        .map_err(|mistake| mistake.because("twice heartbeat_ms is the least"))?;
+        .map_err(|mistake| mistake.because("at least twice heartbeat_ms"))?;
         let longest = within(
             "election_max_ms",
             config.election_max_ms,
             shortest + 1,
             120_000,
         )
-        .map_err(|mistake| mistake.because("more than election_min_ms"))?;
+        .map_err(|mistake| mistake.because("greater than election_min_ms"))?;
         let lease = within(
             "node_lease_ms",
             config.node_lease_ms,
             longest * 2,
             3_600_000,
         )
-        .map_err(|mistake| mistake.because("twice election_max_ms is the least"))?;
+        .map_err(|mistake| mistake.because("at least twice election_max_ms"))?;
         let safe = within(
             "node_lease_ms",
             lease,
@@ -271,8 +271,8 @@ impl Settings {
         );
         doubts.extend(safe.err().map(|mistake| {
             mistake.because(
-                "a node that hears no leader lets its clients go at 0.8 of it, and a leader's death may take twice \
-                 election_max_ms",
+                "a node without a leader disconnects its clients after 0.8 of the lease, and replacing a failed \
+                 leader can take twice election_max_ms",
             )
         }));
         let connections = within(

@@ -74,7 +74,7 @@ pub(crate) fn start(settings: &Settings, tag: Option<String>) {
         builder.try_init()
     };
     if let Err(error) = started {
-        eprintln!("trellis: nothing will be logged: {error}");
+        eprintln!("trellis: cannot initialize logging: {error}");
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn run(what: TokenCommand) -> Result<(), Failure> {
     print(&format!("{}\n", token.secret));
     // Beside the token, so that `TOKEN=$(trellis token create …)` holds nothing else.
     eprintln!(
-        "{} has its entry; a node that reads that file knows the token within seconds",
+        "added the token to {}; nodes that read this file accept it within seconds",
         file.display()
     );
     Ok(())
@@ -43,7 +43,7 @@ pub(crate) fn run(what: TokenCommand) -> Result<(), Failure> {
 /// Adds to the file what stands behind all that is there: comments, owner and mode stay as they are.
 fn append(path: &Path, entry: &str) -> Result<(), Failure> {
     let shown = path.display();
-    let failed = |error| Failure::new(Exit::System, format!("{shown} can't be written: {error}"));
+    let failed = |error| Failure::new(Exit::System, format!("cannot write {shown}: {error}"));
     let opened = OpenOptions::new()
         .read(true)
         .append(true)

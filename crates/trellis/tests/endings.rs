@@ -156,23 +156,26 @@ fn a_mistake_in_the_configuration_ends_with_78_and_one_sentence() {
     assert_eq!(code, 78);
     assert_eq!(
         said,
-        "trellis: configuration: reads is \"fast\" (--set); allowed is linearizable or local\n"
+        "trellis: configuration: reads is \"fast\" (--set); expected linearizable or local\n"
     );
     let (code, said) = ends(&["serve", "--set", "colour=red"]);
     assert_eq!(code, 78);
     assert!(
-        said.starts_with("trellis: configuration: \"colour\" is no setting (--set); "),
+        said.starts_with("trellis: configuration: \"colour\" is not a setting (--set); "),
         "{said}"
     );
     let (code, said) = ends(&["config", "check", "--set", "port"]);
     assert_eq!(code, 78);
     assert_eq!(
         said,
-        "trellis: configuration: --set is \"port\"; allowed is KEY=VALUE with a key of the file\n"
+        "trellis: configuration: --set is \"port\"; expected KEY=VALUE, where KEY is a setting\n"
     );
     let (code, said) = ends(&["member", "remove", ""]);
     assert_eq!(code, 64);
-    assert!(said.contains("MEMBER is \"\"; allowed is a name"), "{said}");
+    assert!(
+        said.contains("invalid MEMBER \"\"; expected a name"),
+        "{said}"
+    );
     let (code, said) = ends(&["serve", "--config", "/nowhere/trellis.toml"]);
     assert_eq!(code, 78);
     assert_eq!(said.lines().count(), 1, "{said}");
@@ -249,7 +252,7 @@ fn a_folder_in_use_ends_with_73_an_address_in_use_with_71_and_a_newer_format_wit
         assert_eq!(
             last,
             format!(
-                "trellis: cannot listen on {}: another process does ({key})",
+                "trellis: cannot listen on {}: another process is using the address ({key})",
                 on(ports[at])
             )
         );
@@ -336,7 +339,7 @@ fn a_rebuilt_node_that_knows_nobody_does_not_start_however_far_the_rebuilding_ca
         let (code, said) = refuses(folder.path());
         assert_eq!(code, 78, "after {step:?}: {said}");
         assert!(
-            said.contains("name no other node"),
+            said.contains("list no other node"),
             "after {step:?}: {said}"
         );
     }
@@ -371,7 +374,10 @@ fn people_are_told_the_verdict_first() {
     drop(node.client(0));
     let (code, said) = node.asked(&["status"]);
     assert_eq!(code, 0);
-    assert!(said.starts_with("ready; 1 of 1 voters present\n"), "{said}");
+    assert!(
+        said.starts_with("ready; 1 of 1 voters reachable\n"),
+        "{said}"
+    );
     assert!(
         said.contains(concat!(" ", env!("CARGO_PKG_VERSION"), " ")),
         "{said}"
@@ -381,7 +387,7 @@ fn people_are_told_the_verdict_first() {
     assert!(said.starts_with("ready\n  ok  runtime"), "{said}");
     let (code, said) = node.asked(&["snapshot"]);
     assert_eq!(code, 0);
-    assert!(said.ends_with("is written\n"), "{said}");
+    assert!(said.starts_with("wrote a snapshot"), "{said}");
     node.told(Signal::USR1);
     within("status says that puts are refused", || {
         let (_, said) = node.asked(&["status"]);
@@ -532,7 +538,7 @@ fn a_local_cluster_restarts_what_dies_and_takes_its_nodes_with_it() {
         "20000",
     ]);
     assert_eq!(code, 78, "{said}");
-    assert!(said.contains(&format!("allowed is {port}")), "{said}");
+    assert!(said.contains(&format!("created with {port}")), "{said}");
 
     let (code, said) = ends(&[
         "local",
@@ -542,7 +548,7 @@ fn a_local_cluster_restarts_what_dies_and_takes_its_nodes_with_it() {
         &port.to_string(),
     ]);
     assert_eq!((code, said.lines().count()), (73, 1), "{said}");
-    assert!(said.contains("is running already"), "{said}");
+    assert!(said.contains("is already running"), "{said}");
 
     // Its nodes are told what it is told.
     cluster.told(Signal::USR1);
@@ -606,7 +612,10 @@ fn the_last_line_of_a_json_log_is_json_too() {
     };
     let _taken = std::net::TcpListener::bind(("127.0.0.1", port)).expect("it is free");
     let why = json(serving(&data, port));
-    assert!(why.contains("another process does"), "{why}");
+    assert!(
+        why.contains("another process is using the address"),
+        "{why}"
+    );
     let mut mistaken = serving(&data, port);
     mistaken.args(["--set", "reads=never"]);
     let why = json(mistaken);

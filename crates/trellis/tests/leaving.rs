@@ -121,10 +121,10 @@ fn a_cluster_grows_and_shrinks_by_number_and_grows_again_into_the_same_folders()
     };
 
     let mut nodes = [starts(1), starts(2)];
-    assert!(scale("3").ends_with("3 voters, all present\n"));
+    assert!(scale("3").ends_with("3 voters, all reachable\n"));
     let said = scale("1");
     assert!(
-        said.starts_with("trellis-2 is removed\ntrellis-1 is removed\n"),
+        said.starts_with("removed trellis-2\nremoved trellis-1\n"),
         "{said}"
     );
 
@@ -148,5 +148,5 @@ fn a_cluster_grows_and_shrinks_by_number_and_grows_again_into_the_same_folders()
         assert_eq!(ended.code(), Some(75), "a supervisor starts it again");
         *node = starts(number);
     }
-    assert!(scale("3").ends_with("3 voters, all present\n"));
+    assert!(scale("3").ends_with("3 voters, all reachable\n"));
 }

@@ -80,13 +80,13 @@ fn a_queue_says_what_happens_to_jobs_that_fail() {
     let shell = Shell::open();
     let refused = shell.refuses("queues set emails --dead-letter-queue failed");
     assert!(
-        refused.contains("--create-dead-letter-queue makes it"),
+        refused.contains("--create-dead-letter-queue to create it"),
         "{refused}"
     );
     assert_eq!(
         shell.says("queues set emails --dead-letter-queue failed --create-dead-letter-queue"),
         "failed: created\nemails: created: dead_letter_queue failed\n\
-         emails: a job that fails is tried again after about 5s, 10s and 20s; when it has failed 4 times, it moves to failed\n"
+         emails: a failed job is retried after about 5s, 10s and 20s; after 4 failures, it moves to failed\n"
     );
     assert_eq!(
         shell.says("queues set emails --max-retries 0 --no-dead-letter-queue"),
@@ -94,7 +94,7 @@ fn a_queue_says_what_happens_to_jobs_that_fail() {
     );
     let refused = shell.refuses("queues create emails");
     assert!(
-        refused.contains("`trellis queues set` changes it"),
+        refused.contains("change it with `trellis queues set`"),
         "{refused}"
     );
     let refused = shell.refuses("queues stats nowhere");
@@ -129,7 +129,7 @@ fn a_queue_says_what_happens_to_jobs_that_fail() {
 
     let refused = shell.refuses("queues delete mail.eu");
     assert!(
-        refused.contains("delete the queue mail.eu and its 1 message, 0 of them with workers"),
+        refused.contains("delete the queue mail.eu and its 1 message (0 in flight)"),
         "{refused}"
     );
     assert_eq!(
@@ -153,7 +153,7 @@ fn a_worker_can_be_a_shell_script() {
     ));
     assert_eq!(
         shell.says(&format!("queues send work {exact} --dedup-id a")),
-        sent.replace('\n', " (there already)\n")
+        sent.replace('\n', " (duplicate)\n")
     );
     let (code, _, why) = shell.run("queues send work", "hello");
     assert!(code == 64 && why.contains(r#"'"hello"'"#), "{why}");
@@ -168,12 +168,12 @@ fn a_worker_can_be_a_shell_script() {
         ""
     );
     let refused = shell.refuses(&format!("queues fail work {lease}"));
-    assert!(refused.contains("had ended"), "{refused}");
+    assert!(refused.contains("has ended"), "{refused}");
     let dead = shell.says("queues dead-letters work");
     assert!(dead.contains("attempts") && dead.contains("smtp"), "{dead}");
     assert_eq!(
         shell.says("queues retry work --yes"),
-        "tried again: 1 message\n"
+        "retried: 1 message\n"
     );
 
     let lines: String = (0..250).map(|n| format!("{n}\n")).collect();
@@ -194,7 +194,7 @@ fn a_worker_can_be_a_shell_script() {
 
     let refused = shell.refuses("queues purge work");
     assert!(
-        refused.contains("this would delete 151 messages of work; say --yes"),
+        refused.contains("this would delete 151 messages of work; pass --yes"),
         "{refused}"
     );
     assert!(
@@ -222,7 +222,7 @@ fn jobs_of_a_plain_tube_are_shown_and_cleared() {
     let none = shell.says("tubes jobs default --state buried");
     assert_eq!(
         none,
-        "none; all there are in default: ready 1, delayed 1, in flight 0, buried 0 (--state)\n"
+        "no matching messages; default has ready 1, delayed 1, in flight 0, buried 0 (see --state)\n"
     );
     assert_eq!(
         shell.says("tubes clear default --state ready --yes"),
@@ -234,11 +234,7 @@ fn jobs_of_a_plain_tube_are_shown_and_cleared() {
             .says("queues pause default --for 5m")
             .contains("for 5m")
     );
-    assert!(
-        shell
-            .says("queues resume default")
-            .contains("delivers messages")
-    );
+    assert!(shell.says("queues resume default").contains("is resumed"));
 }
 
 #[test]
@@ -248,7 +244,10 @@ fn an_address_that_is_no_api_says_so() {
         "queues stats default --api {}",
         shell.0.admin_address(0)
     ));
-    assert!(refused.contains("no API of queues"), "{refused}");
+    assert!(
+        refused.contains("does not appear to be the Trellis HTTP API"),
+        "{refused}"
+    );
     let nobody = free_base_port().expect("a port");
     let (code, _, why) = shell.run(&format!("queues list --api 127.0.0.1:{nobody}"), "");
     assert!(code == 69 && why.contains("--api"), "{code} {why}");

@@ -99,7 +99,10 @@ fn what_can_not_work_is_refused_with_its_reason() {
     assert_eq!(missing.code, Some(69), "{missing:?}");
     let itself = imported(&words(&from_to(new.address(), new.address()), &[]));
     assert_eq!(itself.code, Some(64), "{itself:?}");
-    assert!(itself.said.contains("the same queue"), "{itself:?}");
+    assert!(
+        itself.said.contains("the same server or cluster"),
+        "{itself:?}"
+    );
 
     let mut client = Client::connect(old.address()).expect("it listens");
     client.put(&"x".repeat(70_000), 0).expect("-z allows it");

@@ -57,14 +57,14 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
             }
             Step::Done => {
                 let voters = if to == 1 { "voter" } else { "voters" };
-                print(&format!("{to} {voters}, all present\n"));
+                print(&format!("{to} {voters}, all reachable\n"));
                 return Ok(());
             }
             Step::Remove(name) => {
                 // Two voters are a step on the way to one.
                 let path = format!("/v1/members/{name}?force={}", to == 1);
                 if is_accepted(cluster.delete(&path)?, &mut last_error)? {
-                    print(&format!("{name} is removed\n"));
+                    print(&format!("removed {name}\n"));
                 }
             }
             // The node may join by itself, wait for this invitation, or not be running yet.
@@ -77,13 +77,13 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
             }
             Step::Wait(name) => {
                 if step != previous {
-                    print(&format!("waiting for {name} to vote and to be present\n"));
+                    print(&format!("waiting for {name} to become a reachable voter\n"));
                 }
             }
         }
         if Instant::now() >= deadline {
             let reason = format!(
-                "{step}: not within {} s; {last_error}",
+                "{step}: timed out after {} s; {last_error}",
                 STEP_TIMEOUT.as_secs()
             );
             return Err(Failure::new(Exit::Failed, reason));
@@ -205,7 +205,7 @@ pub(super) fn ordinal(name: &str) -> Result<u64, Failure> {
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
     name[stem.len()..].parse().map_err(|_| {
         let reason = format!(
-            "the name {name:?} ends in no number, so it cannot be scaled by count; \
+            "the name {name:?} does not end in a number, so it cannot be scaled by count; \
              use `trellis member add` and `trellis member remove`"
         );
         Failure::new(Exit::Failed, reason)
@@ -329,6 +329,9 @@ mod tests {
     fn names_without_a_number_are_refused() {
         let members = json!({ "members": [{ "name": "berlin" }] });
         let reason = numbered(&members).expect_err("an unnumbered name").message;
-        assert!(reason.contains("\"berlin\" ends in no number"), "{reason}");
+        assert!(
+            reason.contains("\"berlin\" does not end in a number"),
+            "{reason}"
+        );
     }
 }

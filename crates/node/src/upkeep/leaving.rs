@@ -40,15 +40,15 @@ impl Members {
                 consensus.may_stand(false);
                 self.step_down().await;
             }
-            self.leaves("balancers are to notice that this node is not ready".to_owned());
+            self.leaves(
+                "waiting for load balancers to notice that this node is not ready".to_owned(),
+            );
             if self.is_spared(left).await {
                 break;
             }
         }
         if let Some(core) = state.core.get() {
-            self.leaves(
-                "clients are let go of, those who hold jobs when they have done them".to_owned(),
-            );
+            self.leaves("disconnecting clients as they finish their reserved jobs".to_owned());
             core.shed_clients(left()).await;
         }
         // That may have taken minutes, and another one may have died.
@@ -61,7 +61,7 @@ impl Members {
     async fn wait_while_needed(&self, left: impl Fn() -> Duration) {
         while let Some(why) = self.needed().await {
             if left().is_zero() {
-                warn!(why, "stops all the same: no time is left");
+                warn!(why, "the drain timed out; stopping anyway");
                 break;
             }
             self.0.leaving.lock().is_needed = true;
@@ -165,7 +165,7 @@ fn needed(status: &Status) -> Option<String> {
     }
     let names: Vec<&str> = away.iter().map(|member| member.name.as_str()).collect();
     Some(format!(
-        "without this node there would be no majority: waiting for {}",
+        "stopping this node would leave no majority: waiting for {}",
         names.join(", ")
     ))
 }

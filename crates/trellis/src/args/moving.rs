@@ -4,24 +4,24 @@ use clap::{ArgGroup, Args};
 use trellis_cli::{client::Credentials, confirm::ConfirmArgs};
 use trellis_types::TubeName;
 
-/// From where, to where, and which jobs.
+/// Arguments of `trellis import`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("source").required(true))]
 pub(crate) struct ImportArgs {
-    /// A running beanstalkd, or any node of a cluster. Its jobs are moved: what has arrived is deleted there. Workers and
-    /// producers may go on meanwhile.
+    /// Move jobs from a running beanstalkd or Trellis node. Each job is deleted from the source once the target has it.
+    /// Producers and workers can keep running.
     #[arg(long, value_name = "HOST:PORT", group = "source")]
     pub from: Option<String>,
-    /// The log folder (-b) of a beanstalkd that doesn't run. It stays as it is.
+    /// Copy jobs from the binlog directory (-b) of a stopped beanstalkd. The directory is not modified.
     #[arg(long, value_name = "DIR", group = "source")]
     pub binlog: Option<PathBuf>,
-    /// A backup. It stays as it is.
+    /// Copy jobs from a backup. The file is not modified.
     #[arg(long, value_name = "FILE", group = "source")]
     pub backup: Option<PathBuf>,
-    /// Of a damaged backup take what is whole, and say what is missing.
+    /// Import the intact parts of a damaged backup and report what is missing.
     #[arg(long, requires = "backup")]
     pub salvage: bool,
-    /// Where the jobs go: any node, or a running beanstalkd.
+    /// Target: any Trellis node, or a running beanstalkd.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:11300")]
     pub to: String,
     /// The HTTP API of the cluster at --to, through which managed queues are restored. Default: TRELLIS_API, or the port
@@ -33,17 +33,18 @@ pub(crate) struct ImportArgs {
     /// Import the messages of managed queues as plain jobs, without settings, keys, labels or history.
     #[arg(long, conflicts_with_all = ["from", "binlog", "api"])]
     pub jobs_only: bool,
-    /// Not into a server but into a new backup, with ids, ages and counts as they were: `trellis restore` makes a cluster of it.
+    /// Write a new backup for `trellis restore` instead of importing into a server. Preserves job IDs, ages and
+    /// counters.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "to", "progress"])]
     pub out: Option<PathBuf>,
-    /// Only the jobs of this tube; may be given several times.
+    /// Import only the jobs of this tube. Can be repeated.
     #[arg(long = "tube", value_name = "NAME", value_parser = tube)]
     pub tubes: Vec<TubeName>,
-    /// Note there what is under way, so that a run after a crash can go on and name jobs that may be there twice. It keeps the
-    /// old and the new id of every job.
+    /// Record progress in this file, so that an interrupted import can resume and report possible duplicates. The file
+    /// keeps the old and new ID of every job.
     #[arg(long, value_name = "FILE")]
     pub progress: Option<PathBuf>,
-    /// With --from: how long to wait for jobs that workers have reserved, when no others are left.
+    /// With --from: how long to wait for reserved jobs when no others are left.
     #[arg(long, value_name = "SECONDS", default_value_t = 600,
           value_parser = clap::value_parser!(u64).range(0..=604_800))]
     pub wait: u64,
@@ -54,15 +55,15 @@ pub(crate) struct ImportArgs {
     pub json: bool,
 }
 
-/// What becomes a log folder.
+/// Arguments of `trellis export`.
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// The backup.
+    /// Backup file.
     pub file: PathBuf,
-    /// The folder: a new one, or one that holds no log. beanstalkd's `-b` names it then.
+    /// Output directory, for beanstalkd's -b. It must be new or contain no binlog.
     #[arg(long, value_name = "DIR")]
     pub binlog: PathBuf,
-    /// Only the jobs of this tube; may be given several times.
+    /// Export only the jobs of this tube. Can be repeated.
     #[arg(long = "tube", value_name = "NAME", value_parser = tube)]
     pub tubes: Vec<TubeName>,
     /// Print the result as JSON.

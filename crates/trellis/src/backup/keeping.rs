@@ -43,7 +43,7 @@ impl Target {
     pub(crate) fn choose(said: &Path, force: bool, keep: Option<u32>) -> Result<Self, Failure> {
         if keep.is_some() && !said.is_dir() {
             let why = format!(
-                "--keep counts the backups in a folder, and {} is none",
+                "--keep requires a directory, but {} is not one",
                 said.display()
             );
             return Err(Failure::new(Exit::Usage, why));
@@ -56,21 +56,25 @@ impl Target {
             false => said.to_owned(),
         };
         if path.exists() && !force {
-            let why = format!("{} exists; --force replaces it", path.display());
+            let why = format!(
+                "{} already exists; pass --force to replace it",
+                path.display()
+            );
             return Err(Failure::new(Exit::Failed, why));
         }
         let mut part = path.clone().into_os_string();
         part.push(PART);
         let part = PathBuf::from(part);
         let failed = |why: String| {
-            let why = format!("{} can't be written: {why}", part.display());
+            let why = format!("cannot write {}: {why}", part.display());
             Failure::new(Exit::Disk, why)
         };
         let mut options = OpenOptions::new();
         let options = options.create(true).truncate(false).write(true).mode(0o600);
         let file = options.open(&part);
         let file = file.map_err(|error| failed(error.to_string()))?;
-        lock(&file).map_err(|_| failed("another `trellis backup save` does".to_owned()))?;
+        lock(&file)
+            .map_err(|_| failed("another `trellis backup save` is writing it".to_owned()))?;
         file.set_len(0).map_err(|error| failed(error.to_string()))?;
         Ok(Self::File {
             file,
@@ -118,7 +122,7 @@ impl Target {
 
     fn failed(&self, error: &io::Error) -> Failure {
         let why = format!(
-            "the backup can't be written to {}, and was not kept: {error}",
+            "cannot write the backup to {}, so it was discarded: {error}",
             self.name()
         );
         Failure::new(Exit::Disk, why)
@@ -187,7 +191,7 @@ pub(super) fn remove_oldest(
     let folder = folder_of(newest);
     let failed = |error: io::Error| {
         let why = format!(
-            "{} is whole, but older backups can't be deleted: {error}",
+            "{} is complete, but older backups cannot be deleted: {error}",
             newest.display()
         );
         Failure::new(Exit::Disk, why)

@@ -55,7 +55,7 @@ pub(crate) fn described(said: &Value) -> String {
             "{jobs} jobs: {} ready, {} reserved, {} delayed, {} buried; {} bytes of bodies",
             said["ready"], said["reserved"], said["delayed"], said["buried"], said["job_bytes"]
         ),
-        None => "how many jobs it was to have is not known".to_owned(),
+        None => "the number of jobs is unknown".to_owned(),
     };
     format!(
         "{jobs}\nwritten {} ({age} ago) by {}, Trellis {}\ncluster {}, entry {}/{}, digest {}\n{} bytes\n",

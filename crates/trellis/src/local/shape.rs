@@ -58,7 +58,9 @@ fn free(args: &LocalArgs) -> Result<(), Failure> {
         if let Err(error) = TcpListener::bind(("127.0.0.1", port)) {
             return Err(Failure::new(
                 Exit::System,
-                format!("cannot listen on 127.0.0.1:{port}: {error}; --base-port takes others"),
+                format!(
+                    "cannot listen on 127.0.0.1:{port}: {error}; choose other ports with --base-port"
+                ),
             ));
         }
     }
@@ -81,7 +83,7 @@ pub(super) fn take(args: &LocalArgs) -> Result<Running, Failure> {
     let unusable = |error: io::Error| {
         Failure::new(
             Exit::DataDir,
-            format!("cannot use the data folder {folder}: {error}"),
+            format!("cannot use the data directory {folder}: {error}"),
         )
     };
     let file = File::open(args.data_dir.join(FILE)).map_err(unusable)?;
@@ -90,8 +92,8 @@ pub(super) fn take(args: &LocalArgs) -> Result<Running, Failure> {
         Err(rustix::io::Errno::WOULDBLOCK) => Err(Failure::new(
             Exit::DataDir,
             format!(
-                "the cluster in {folder} is running already; use it, stop it where it was started, or \
-                 start another one with another --data-dir and --base-port"
+                "the cluster in {folder} is already running; use it, stop it, or start a second cluster with a \
+                 different --data-dir and --base-port"
             ),
         )),
         Err(error) => Err(unusable(error.into())),
@@ -116,7 +118,10 @@ fn check(args: &LocalArgs) -> Result<(), Failure> {
     let unusable = |error: &dyn std::fmt::Display| {
         Failure::new(
             Exit::DataDir,
-            format!("cannot use the data folder {}: {error}", folder.display()),
+            format!(
+                "cannot use the data directory {}: {error}",
+                folder.display()
+            ),
         )
     };
     let found: Shape = match fs::read_to_string(&path) {
@@ -126,7 +131,8 @@ fn check(args: &LocalArgs) -> Result<(), Failure> {
                 return Err(Failure::new(
                     Exit::Incompatible,
                     format!(
-                        "{} holds {name:?} and no cluster of `trellis local`: name another folder with --data-dir, or an empty one",
+                        "{} contains {name:?} and is not a `trellis local` cluster: pass a new or empty directory \
+                         to --data-dir",
                         folder.display()
                     ),
                 ));
@@ -144,7 +150,8 @@ fn check(args: &LocalArgs) -> Result<(), Failure> {
         Failure::new(
             Exit::Config,
             format!(
-                "configuration: {flag} is {wanted}; allowed is {found}, with which the cluster in {folder} was made, or another --data-dir"
+                "configuration: {flag} is {wanted}, but the cluster in {folder} was created with {found}; use that \
+                 value, or another --data-dir"
             ),
         )
     };

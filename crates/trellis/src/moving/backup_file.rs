@@ -81,7 +81,7 @@ pub(super) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Sto
             let crc = crc32c::crc32c(&record.body);
             if crc != job.body_crc || record.body.len() != job.body_bytes as usize {
                 return Err(damaged(format!(
-                    "the body of job {} is another one",
+                    "the body of job {} does not match its checksum or length",
                     job.id
                 )));
             }
@@ -138,7 +138,8 @@ impl BackupBodies {
             self.open = (number, records);
         }
         let record = usize::try_from(at).ok().and_then(|at| self.open.1.get(at));
-        let changed = || BadBackup::Read(io::Error::other("it has changed meanwhile"));
+        let changed =
+            || BadBackup::Read(io::Error::other("the file changed while it was being read"));
         let record = record.ok_or_else(|| bad(&self.name, &changed()))?;
         Ok(record.body.clone())
     }

@@ -85,8 +85,8 @@ impl Carrier {
         let too_long = |job: &&Job| job.body.len() as u64 > target.body_bytes_max;
         if let Some(job) = jobs.iter().find(too_long) {
             let why = format!(
-                "job {} of {} has {} bytes, and the new place takes {}: raise body_bytes_max there, on all nodes \
-                 (beanstalkd: -z), and run this again",
+                "job {} of {} has {} bytes, but the target accepts only {}: raise body_bytes_max on all target \
+                 nodes (beanstalkd: -z) and run the import again",
                 job.id,
                 job.tube,
                 grouped(job.body.len() as u64),
@@ -177,14 +177,14 @@ impl Carrier {
         self.progress.update(|elapsed| {
             let rate = done as f64 / elapsed;
             let mut line = format!(
-                "{} of {} jobs, {} a second",
+                "{} of {} jobs, {} per second",
                 grouped(done),
                 grouped(done + left),
                 grouped(rate as u64)
             );
             if rate >= 1.0 {
                 let time = Duration::from_secs_f64(left as f64 / rate);
-                line += &format!(", {} to go", seconds(time));
+                line += &format!(", {} remaining", seconds(time));
             }
             line
         });
@@ -202,7 +202,7 @@ impl Carrier {
             thread::sleep(AGAIN);
             self.check_asked_to_stop()?;
             if since.elapsed() > AWAY_MAX {
-                let why = format!("{why}; run this again to go on");
+                let why = format!("{why}; run the import again to continue");
                 return Err(Failure::new(Exit::Temporary, why));
             }
             match connect() {
@@ -214,7 +214,7 @@ impl Carrier {
 
     pub(super) fn check_asked_to_stop(&self) -> Result<(), Failure> {
         if self.interrupt_flag.load(Ordering::SeqCst) {
-            let why = "stopped as asked; run this again to go on";
+            let why = "interrupted; run the import again to continue";
             return Err(Failure::new(Exit::Temporary, why));
         }
         Ok(())

@@ -33,13 +33,13 @@ pub(super) fn read(path: &Path, tubes: &[TubeName]) -> Result<Store, Failure> {
     let failed = |error: io::Error| {
         Failure::new(
             Exit::DataDir,
-            format!("{} can't be read: {error}", path.display()),
+            format!("cannot read {}: {error}", path.display()),
         )
     };
     let numbers = numbers(path).map_err(failed)?;
     if numbers.is_empty() {
         let why = format!(
-            "{} holds no binlog.N: is it what beanstalkd's -b names?",
+            "{} contains no binlog.N files; expected the directory passed to beanstalkd's -b",
             path.display()
         );
         return Err(Failure::new(Exit::DataDir, why));
@@ -73,9 +73,8 @@ pub(super) fn read(path: &Path, tubes: &[TubeName]) -> Result<Store, Failure> {
             End::Whole => {}
             End::Unfinished { job, .. } => {
                 let whose = job.map(|job| format!(", job {job},")).unwrap_or_default();
-                let note = format!(
-                    "{name}: its last record{whose} was cut off by a crash and is left out"
-                );
+                let note =
+                    format!("{name}: skipping the last record{whose} because a crash truncated it");
                 crate::telemetry::say(&note, None);
             }
             End::Damaged { at, job, fault } => {
@@ -181,7 +180,7 @@ pub(super) fn lock(path: &Path) -> Result<Option<File>, Failure> {
     };
     if fcntl_lock(&file, FlockOperation::NonBlockingLockShared).is_err() {
         let why = format!(
-            "a beanstalkd is running in {}: stop it, or move its jobs with --from HOST:PORT",
+            "a beanstalkd is running in {}: stop it, or import its jobs with --from HOST:PORT",
             path.display()
         );
         return Err(Failure::new(Exit::DataDir, why));

@@ -33,7 +33,7 @@ pub(super) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     let mut source = Source::connect(from).map_err(unreachable)?;
     let mut target = Target::connect(&args.to).map_err(unreachable)?;
     if are_one_queue(&mut source, &mut target).map_err(unreachable)? {
-        let why = format!("{from} and {} are the same queue", args.to);
+        let why = format!("{from} and {} are the same server or cluster", args.to);
         return Err(Failure::new(Exit::Usage, why));
     }
     let tubes = source.tubes(&args.tubes).map_err(unreachable)?;
@@ -102,7 +102,7 @@ impl Import<'_> {
                 let buried = std::mem::take(&mut counts.buried);
                 if counts.all() == 0 && buried > 0 {
                     let why = format!(
-                        "{} can't be moved: {} doesn't know reserve-job. Kick them or delete them",
+                        "cannot move {}: {} does not support reserve-job. Kick or delete them",
                         jobs(buried),
                         self.args.to
                     );
@@ -134,7 +134,7 @@ impl Import<'_> {
                     return Err(Failure::new(Exit::Temporary, why).into());
                 }
                 let why = format!(
-                    "{} reserved by workers for {} s: run this again later, or give it more time (--wait)",
+                    "{} reserved by workers for {} s: run the import again later, or increase --wait",
                     if counts.all() == 1 {
                         "1 job was".to_owned()
                     } else {
@@ -147,7 +147,7 @@ impl Import<'_> {
             let reserved = jobs(counts.all());
             self.carrier
                 .progress
-                .update(|_| format!("waiting for {reserved} that workers have reserved"));
+                .update(|_| format!("waiting for {reserved} reserved by workers"));
             thread::sleep(LOOK_AGAIN);
         }
     }

@@ -107,14 +107,14 @@ impl Notes {
             if number == 1 {
                 if text != what {
                     let why = format!(
-                        "{} says \"{text}\", this is \"{what}\": give another file. If it is the same queue under \
-                         another address, change the file's first line",
+                        "{} belongs to \"{text}\", not to \"{what}\": use another file. If only the server's \
+                         address has changed, edit the first line of the file",
                         path.display()
                     );
                     return Err(Failure::new(Exit::Usage, why));
                 }
             } else if self.take_in(&text).is_none() {
-                let why = format!("{}, line {number}: makes no sense", path.display());
+                let why = format!("{}, line {number}: invalid progress record", path.display());
                 return Err(Failure::new(Exit::Damaged, why));
             }
         }
@@ -374,6 +374,6 @@ mod tests {
         assert_eq!(refused("a to c").exit, Exit::Usage);
         let damaged = refused("a to b");
         assert_eq!(damaged.exit, Exit::Damaged);
-        assert!(damaged.message.ends_with("line 3: makes no sense"));
+        assert!(damaged.message.ends_with("line 3: invalid progress record"));
     }
 }

@@ -54,8 +54,10 @@ impl Report {
             Some(left) if left.all() > 0 => {
                 text += &format!("{} left: {}\n", jobs(left.all()), left.text());
             }
-            Some(_) => text += "none is left\n",
-            None => text += "how many are left is unknown: nobody answers there\n",
+            Some(_) => text += "no jobs left\n",
+            None => {
+                text += "the number of remaining jobs is unknown: the source does not respond\n"
+            }
         }
         for queue in &self.created {
             text += &format!("created queue {queue}\n");
@@ -72,15 +74,15 @@ impl Report {
         }
         if !self.doubled.is_empty() {
             text += &format!(
-                "{} may be there twice, or may be done twice: they were on their way when a connection or an import broke \
-                 off, or a worker was quicker\n",
+                "{} may be duplicated or processed twice: they were being moved when a connection or an import was \
+                 interrupted, or when a worker reserved them\n",
                 jobs(self.doubled.len() as u64)
             );
         }
         for (old, (tube, new)) in &self.doubled {
             text += &format!("  {old} of {tube}");
             match new {
-                Some(new) => text += &format!(", the new one is {new}\n"),
+                Some(new) => text += &format!(", new ID {new}\n"),
                 None => text += "\n",
             }
         }

@@ -150,7 +150,7 @@ impl Server {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                         let seconds = ANSWER_MAX.as_secs();
-                        return Err(self.lost(&format!("no answer within {seconds} s")));
+                        return Err(self.lost(&format!("no response within {seconds} s")));
                     }
                     Err(error) => return Err(self.lost(&error)),
                 }
@@ -181,7 +181,7 @@ impl Server {
         };
         let value = facts(yaml).find(|(found, _)| *found == key);
         let number = value.and_then(|(_, value)| value.parse().ok());
-        number.ok_or_else(|| self.lost(&format!("its stats have no {key}")))
+        number.ok_or_else(|| self.lost(&format!("its stats lack {key}")))
     }
 
     /// What it knows of these jobs; `None` for those that are gone.
@@ -231,7 +231,10 @@ impl Server {
         let mut line = BytesMut::new();
         reply.encode_line(&mut line);
         let line = String::from_utf8_lossy(&line);
-        self.lost(&format!("{} to {command}", line.trim_end()))
+        self.lost(&format!(
+            "unexpected reply {} to {command}",
+            line.trim_end()
+        ))
     }
 
     fn lost(&self, why: &dyn fmt::Display) -> Lost {

@@ -176,8 +176,8 @@ fn check(all: &[&Logged<Place>], target: &Target, to: &str) -> Result<(), Failur
     let count_too_long = all.iter().copied().filter(too_long).count() as u64;
     if count_too_long > 0 {
         let why = format!(
-            "{} longer than the {} bytes that {to} takes; the longest has {}: raise body_bytes_max there, on all nodes \
-             (beanstalkd: -z). Nothing was moved",
+            "{} larger than the {} bytes that {to} accepts; the largest has {}: raise body_bytes_max on all target \
+             nodes (beanstalkd: -z). Nothing was moved",
             if count_too_long == 1 {
                 "1 job is".to_owned()
             } else {
@@ -191,7 +191,7 @@ fn check(all: &[&Logged<Place>], target: &Target, to: &str) -> Result<(), Failur
     let buried = count(all.iter().copied()).buried;
     if buried > 0 && !target.buries {
         let why = format!(
-            "{to} doesn't know reserve-job, without which {} can't be buried there. Nothing was moved",
+            "{to} does not support reserve-job, which is required to bury {}. Nothing was moved",
             jobs(buried)
         );
         return Err(Failure::new(Exit::Failed, why));

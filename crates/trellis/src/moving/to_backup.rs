@@ -33,13 +33,13 @@ pub(super) fn write(
     let too_long = store.jobs.iter().filter(too_long).count() as u64;
     if too_long > 0 {
         let why = format!(
-            "{} longer than {BODY_BYTES_MAX} bytes, which no node keeps",
+            "found {} larger than the maximum body size of {BODY_BYTES_MAX} bytes",
             jobs(too_long)
         );
         return Err(Failure::new(Exit::Failed, why));
     }
     if path.is_file() {
-        let why = format!("{} exists: name a new file", path.display());
+        let why = format!("{} already exists: specify a new file", path.display());
         return Err(Failure::new(Exit::Failed, why));
     }
     let mut target = Target::choose(path, false, None)?;
@@ -55,7 +55,7 @@ pub(super) fn write(
     let why = RefCell::new(None);
     let failed = |ended: Failure| {
         *why.borrow_mut() = Some(ended);
-        io::Error::other("a body or the file")
+        io::Error::other("cannot read a body or write the file")
     };
     let (bodies, all) = (&mut store.bodies, &store.jobs);
     let mut body_of = |job: JobId| match places.get(&job) {
@@ -91,12 +91,14 @@ pub(super) fn write(
         print(&format!("{said:#}\n"));
         return Ok(());
     }
-    let mut text = format!("{} are in {name}\n", jobs(all.len() as u64));
+    let mut text = format!("wrote {} to {name}\n", jobs(all.len() as u64));
     for (old, new) in renamed {
-        text += &format!("job {old} has the new id {new}: Trellis has none so high\n");
+        text += &format!(
+            "job {old} has the new ID {new}, because its ID exceeds the range that Trellis supports\n"
+        );
     }
     print(&format!(
-        "{text}`trellis restore {name}` makes a cluster of them\n"
+        "{text}create a cluster from it with `trellis restore {name}`\n"
     ));
     Ok(())
 }
@@ -159,7 +161,7 @@ fn machine_of(all: &[Logged<Place>], now: Timestamp) -> Result<Composed, Failure
     let machine = machine.map_err(|bad| {
         Failure::new(
             Exit::Failed,
-            format!("no cluster can have these jobs: {bad}"),
+            format!("the jobs do not form a valid state: {bad}"),
         )
     })?;
     Ok(Composed {

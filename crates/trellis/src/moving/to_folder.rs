@@ -29,14 +29,14 @@ pub(super) fn export(args: &ExportArgs) -> Result<(), Failure> {
     let folder = &args.binlog;
     let failed = |error: io::Error| {
         let why = format!(
-            "{} can't be written, and nothing of it was kept: {error}",
+            "cannot write {}, so the output was discarded: {error}",
             folder.display()
         );
         Failure::new(Exit::Disk, why)
     };
     if folder.exists() {
         if !folder::numbers(folder).map_err(failed)?.is_empty() {
-            let why = format!("{} holds a log already", folder.display());
+            let why = format!("{} already contains a binlog", folder.display());
             return Err(Failure::new(Exit::DataDir, why));
         }
         folder::lock(folder)?;
@@ -68,7 +68,7 @@ pub(super) fn export(args: &ExportArgs) -> Result<(), Failure> {
         print(&format!("{said:#}\n"));
     } else {
         print(&format!(
-            "{} are in {}. Give it to beanstalkd's user, and start: {command}\n",
+            "wrote {} to {}. Make beanstalkd's user the owner of the directory, then run: {command}\n",
             jobs(count),
             folder.display()
         ));
@@ -99,7 +99,7 @@ impl Parts<'_> {
             encode_job(&header, &job.tube, &body, &mut record);
             self.append(&record).map_err(|error| {
                 let folder = self.folder.display();
-                let why = format!("{folder} can't be written, and nothing of it was kept: {error}");
+                let why = format!("cannot write {folder}, so the output was discarded: {error}");
                 Failure::new(Exit::Disk, why)
             })?;
         }

@@ -111,7 +111,7 @@ pub(super) async fn run(
         let node = Arc::clone(&slot);
         tokio::spawn(async move {
             if let Err(error) = port.run(node, settings).await {
-                tracing::error!(%error, "the HTTP API is closed");
+                tracing::error!(%error, "the HTTP API listener has stopped");
             }
         });
     }
@@ -121,7 +121,7 @@ pub(super) async fn run(
         tokio::spawn(async move {
             let running = adf.port.run_adf(node, adf.settings, adf.pulls);
             if let Err(error) = running.await {
-                tracing::error!(%error, "the port for Adf clients is closed");
+                tracing::error!(%error, "the Adf listener has stopped");
             }
         });
     }
@@ -246,9 +246,9 @@ async fn open(
             Err(OpenError::Quarantined { why, .. }) => {
                 tracing::error!(
                     why,
-                    "this node is quarantined and takes no part in anything; its data folder is \
-                     kept as it is. `trellis rebuild` moves it aside and gets everything from the \
-                     others (docs/errors/quarantined.md)"
+                    "this node is quarantined and does not participate in the cluster; its data directory is \
+                     preserved. `trellis rebuild` moves the data aside and copies it from the other nodes \
+                     (docs/errors/quarantined.md)"
                 );
                 let _pid_file = PidFile::write(settings)?;
                 out.send_replace(Some(why));
@@ -284,8 +284,8 @@ fn refuse_to_stay_alone(settings: &Settings, is_new: bool) -> Result<(), Failure
         return Err(Failure::new(
             Exit::Config,
             format!(
-                "{ALONE} (what it held is in {}, or will be; to begin anew without it, give this \
-                 node an empty folder)",
+                "{ALONE} (its previous data is, or will be, in {}; to start over without it, give this node an \
+                 empty directory)",
                 folder.join("evidence").display()
             ),
         ));
@@ -298,8 +298,8 @@ fn is_to_be_new(folder: &Path) -> bool {
     !folder.join("log").exists() || is_being_rebuilt(folder)
 }
 
-const ALONE: &str = "configuration: initial_members and join name no other node; allowed is a list \
-                     with the members of the cluster that this rebuilt node is to come back to";
+const ALONE: &str = "configuration: initial_members and join list no other node; a rebuilt node needs the members of the cluster \
+     that it should rejoin";
 
 /// Whether the node would find its cluster with an empty folder.
 fn names_others(settings: &Settings) -> bool {
@@ -318,15 +318,15 @@ async fn keep(node: &Node, drainer: &Arc<Drainer>, signals: &mut Signals) -> Res
         tokio::select! {
             told = signals.next() => match told {
                 Told::RefusePuts => {
-                    tracing::info!("puts of this node's clients are refused from now on");
+                    tracing::info!("refusing puts from this node's clients from now on");
                     node.drain_puts(true);
                 }
                 Told::Stop if draining => {
-                    tracing::info!("told a second time: stopping at once");
+                    tracing::info!("received a second signal; stopping immediately");
                     return Ok(());
                 }
                 Told::Stop => {
-                    tracing::info!("stopping in good order; a second signal stops at once");
+                    tracing::info!("shutting down gracefully; a second signal stops the node immediately");
                     draining = true;
                     let (drainer, drained) = (Arc::clone(drainer), drained.clone());
                     tokio::spawn(async move {
@@ -345,7 +345,7 @@ async fn keep(node: &Node, drainer: &Arc<Drainer>, signals: &mut Signals) -> Res
                 // Whoever asked for it is to hear of it first.
                 tokio::time::sleep(ANSWER_WITHIN).await;
                 node.members().stop().await;
-                let why = "rebuilding: start this node again, and it joins as a new member";
+                let why = "rebuilding: restart this node to rejoin as a new member";
                 return Err(Failure::new(Exit::Temporary, why));
             }
             _ = is_drained.wait_for(|drained| *drained) => {
@@ -387,7 +387,7 @@ impl Drainer {
             push.finish(self.limit / 2).await;
         }
         if timeout(self.limit, node.members().drain()).await.is_err() {
-            tracing::warn!(limit = ?self.limit, "draining takes too long");
+            tracing::warn!(limit = ?self.limit, "the drain timed out");
         }
         wait_for_sessions(GOODBYES_WITHIN).await;
     }
@@ -399,8 +399,8 @@ impl Drainer {
         let folder = self.settings.data_dir.clone();
         if is_alone(&folder) {
             return Err(format!(
-                "this node is the only voter of its cluster: nobody else has its jobs; to go on \
-                 without them, stop it and run `trellis rebuild --force --data-dir {}`",
+                "this node is the only voter of its cluster and has the only copy of its jobs; to continue without \
+                 them, stop it and run `trellis rebuild --force --data-dir {}`",
                 folder.display()
             ));
         }
@@ -410,15 +410,14 @@ impl Drainer {
                 .map_err(|error| error.to_string())?
                 .map_err(|error| storage::refused(error).message)?;
             return Ok(format!(
-                "what it held is in {}; this node joins again as a new member",
+                "moved the data to {}; this node is rejoining as a new member",
                 evidence.display()
             ));
         }
         let members = self.slot.get().map(|node| node.members().status());
         let Some(why) = members.and_then(|status| status.quarantined) else {
             return Err(format!(
-                "this node is not quarantined; to give it an empty folder all the same, stop it and \
-                 run `trellis rebuild --data-dir {}`",
+                "this node is not quarantined; to rebuild it anyway, stop it and run `trellis rebuild --data-dir {}`",
                 folder.display()
             ));
         };
@@ -428,8 +427,8 @@ impl Drainer {
             .map_err(|error| error.to_string())?;
         self.rebuilding.notify_one();
         Ok(format!(
-            "this process ends now; started again (its supervisor does that) it moves what it held to {} \
-             and joins as a new member",
+            "this process is exiting; when its supervisor restarts it, it moves its data to {} and joins as a new \
+             member",
             evidence.display()
         ))
     }

@@ -62,17 +62,17 @@ impl BackupSource {
             return Err(later("this node is starting".to_owned()));
         };
         let one = Arc::clone(&self.one).try_acquire_owned();
-        let one = one.map_err(|_| later("this node is writing a backup already".to_owned()))?;
+        let one = one.map_err(|_| later("this node is already writing a backup".to_owned()))?;
         let status = node.members().status();
         if let Some(why) = status.quarantined {
             return Err(later(format!(
-                "this node is quarantined ({why}): ask another one"
+                "this node is quarantined ({why}): use another node"
             )));
         }
         if !stale {
             node.core().catch_up().await.map_err(|_| {
-                let why = "no majority answers, so nobody knows whether this node has the newest jobs; \
-                           `--stale` saves what it has";
+                let why = "no majority is reachable, so this node may not have the latest jobs; pass `--stale` to save \
+                     its state anyway";
                 later(why.to_owned())
             })?;
         }
@@ -91,7 +91,9 @@ impl BackupSource {
         let (sender, pieces) = mpsc::channel(PIECES_WAITING);
         let name = status.name;
         let has_room = move || match node.members().status().short_of_disk.contains(&name) {
-            true => Err("its disk is short, and a backup holds on to deleted jobs".to_owned()),
+            true => {
+                Err("it is low on disk space, and a running backup retains deleted jobs".to_owned())
+            }
             false => Ok(()),
         };
         let reading = move || {
@@ -99,11 +101,11 @@ impl BackupSource {
             let _ = rustix::process::nice(NICE);
             let mut out = |piece| {
                 let sent = sender.blocking_send(piece);
-                sent.map_err(|_| io::Error::other("nobody takes it any more"))
+                sent.map_err(|_| io::Error::other("the client disconnected"))
             };
             match state.save(&frozen, &origin, &has_room, &mut out) {
-                Ok(()) => info!("a backup was read"),
-                Err(error) => warn!(%error, "a backup was not read to its end"),
+                Ok(()) => info!("backup sent"),
+                Err(error) => warn!(%error, "backup aborted"),
             }
             drop(one);
         };

@@ -25,7 +25,7 @@ pub(super) fn on_failure() {
         begin(Exit::Disk);
         end(
             Exit::Disk,
-            format_args!("{reason}; a node whose disk failed stops and says nothing more"),
+            format_args!("{reason}; the node is stopping immediately because its disk failed"),
         );
     });
     let report = std::panic::take_hook();
@@ -39,7 +39,10 @@ pub(super) fn on_failure() {
             report(info);
         }
         // A half-done step is nothing to go on from, and the other nodes carry on.
-        end(Exit::Defect, "this is a defect of Trellis; the node stops");
+        end(
+            Exit::Defect,
+            "this is a bug in Trellis; the node is stopping",
+        );
     }));
 }
 
@@ -49,8 +52,8 @@ pub(super) fn damaged(reason: &str) {
     end(
         Exit::Damaged,
         format_args!(
-            "{reason}; this node is quarantined, its data folder is kept as it is: `trellis rebuild` \
-             moves it aside and gets everything from the others (docs/errors/quarantined.md)"
+            "{reason}; this node is quarantined and its data directory is preserved: `trellis rebuild` moves the \
+             data aside and copies it from the other nodes (docs/errors/quarantined.md)"
         ),
     );
 }
@@ -149,7 +152,7 @@ mod tests {
         assert_eq!(ended.status.code(), Some(Exit::Defect as i32), "{said}");
         assert!(said.contains("half a step"), "{said}");
         assert!(
-            said.contains("a defect of Trellis; the node stops"),
+            said.contains("a bug in Trellis; the node is stopping"),
             "{said}"
         );
     }

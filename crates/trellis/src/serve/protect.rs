@@ -119,7 +119,7 @@ pub(super) fn warn_of_open_ports(settings: &Settings) {
         && !settings.admin_listen.ip().is_loopback()
     {
         tracing::warn!(
-            "whoever reaches {} may change this cluster: see admin_auth in docs/secure.md",
+            "anyone who can reach {} can change this cluster: see admin_auth in docs/secure.md",
             settings.admin_listen
         );
     }

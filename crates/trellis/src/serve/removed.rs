@@ -21,7 +21,7 @@ pub(super) async fn rejoin(
         node.members().drain().await;
         tracing::warn!(
             %stop,
-            "this node stays, without clients, until it is stopped; started again, it joins as a new member (rejoin)"
+            "this node stays idle until it is stopped; after a restart, it joins as a new member (rejoin)"
         );
         told_to_stop(signals).await;
         node.members().stop().await;
@@ -39,7 +39,8 @@ pub(super) async fn rejoin(
     Err(Failure::new(
         Exit::Temporary,
         format!(
-            "this node was removed from the cluster; started again, it joins as a new member, and what it held is in {}",
+            "this node was removed from the cluster; after a restart, it joins as a new member and moves its data \
+             to {}",
             evidence.display()
         ),
     ))

@@ -156,22 +156,22 @@ pub(crate) fn refused(error: OpenError) -> Failure {
     let mut why = error.to_string();
     if exit == Exit::Damaged {
         why.push_str(
-            "; this node is quarantined: `trellis rebuild` moves the folder's content aside and \
-             gets everything from the others (docs/errors/quarantined.md)",
+            "; this node is quarantined: `trellis rebuild` moves the data aside and copies it from the other nodes \
+             (docs/errors/quarantined.md)",
         );
     }
     if let Some(source) = std::error::Error::source(&error) {
         why = format!("{why}: {source}");
     }
     if is_full {
-        why.push_str("; make room on the disk, and start this node again");
+        why.push_str("; free some disk space and restart this node");
     }
     if let OpenError::Io { source, .. } = &error
         && source.kind() == io::ErrorKind::PermissionDenied
     {
         let user = nix::unistd::geteuid();
         why.push_str(&format!(
-            "; this process runs as user {}, to whom the folder and all in it must belong",
+            "; this process runs as user {}, who must own the directory and all its files",
             match nix::unistd::User::from_uid(user) {
                 Ok(Some(known)) => known.name,
                 _ => user.to_string(),

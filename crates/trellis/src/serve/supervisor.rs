@@ -32,7 +32,7 @@ impl Supervisor {
         };
         let socket = address.and_then(|address| Ok((UnixDatagram::unbound()?, address)));
         if let Err(error) = &socket {
-            tracing::warn!(%error, name, "the supervisor can't be told anything (NOTIFY_SOCKET)");
+            tracing::warn!(%error, name, "cannot connect to the service manager (NOTIFY_SOCKET)");
         }
         Self {
             socket: socket.ok().map(Arc::new),
@@ -71,7 +71,7 @@ impl Supervisor {
             return;
         };
         if let Err(error) = socket.send_to_addr(what.as_bytes(), address) {
-            tracing::debug!(%error, what, "the supervisor does not listen");
+            tracing::debug!(%error, what, "cannot notify the service manager");
         }
     }
 }

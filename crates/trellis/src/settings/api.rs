@@ -43,8 +43,9 @@ impl Api {
             .chain(others)
             .find(|other| same(*other, address))
         {
-            let allowed =
-                format!("off, or another address than {other}, which this node listens on, too");
+            let allowed = format!(
+                "off, or an address other than {other}, which this node already listens on"
+            );
             return match is_default {
                 true => Ok(None),
                 false => Err(Mistake::new("api_listen", address, allowed)),
@@ -52,8 +53,7 @@ impl Api {
         }
         let asks = match config.api_auth.as_str() {
             "" if !address.ip().is_loopback() => {
-                let allowed = "remote or all, who then need a token; or none, if whoever reaches api_listen may \
-                               do everything there";
+                let allowed = "remote or all to require tokens, or none to give full access to anyone who can reach api_listen";
                 return Err(Mistake::new("api_auth", "empty", allowed));
             }
             "" | "none" => TokenPolicy::Nobody,
@@ -112,8 +112,9 @@ impl Adf {
             .chain(others)
             .find(|other| same(*other, address))
         {
-            let allowed =
-                format!("off, or another address than {other}, which this node listens on, too");
+            let allowed = format!(
+                "off, or an address other than {other}, which this node already listens on"
+            );
             return Err(Mistake::new("adf_listen", address, allowed));
         }
         let wait = within("adf_wait_s", config.adf_wait_s, 0, 60)?;

@@ -30,13 +30,13 @@ pub(super) fn differ(
                 return Err(Mistake::new(
                     key,
                     other,
-                    format!("another address than {clients}, where clients connect"),
+                    format!("an address other than the client address {clients}"),
                 ));
             }
         }
     }
     if same(peers, admin) {
-        let allowed = format!("another address than {peers}, which is peer_listen");
+        let allowed = format!("an address other than {peers}, which is peer_listen");
         return Err(Mistake::new("admin_listen", admin, allowed));
     }
     Ok(())
@@ -69,10 +69,10 @@ pub(super) fn check_user(user: &str) -> Result<(), Mistake> {
     }
     match nix::unistd::User::from_name(user) {
         Ok(Some(_)) => Ok(()),
-        Ok(None) => Err(Mistake::new("user", quoted(user), "a user of this system")),
+        Ok(None) => Err(Mistake::new("user", quoted(user), "an existing user")),
         Err(error) => {
             let found = format!("{} ({error})", quoted(user));
-            Err(Mistake::new("user", found, "a user of this system"))
+            Err(Mistake::new("user", found, "an existing user"))
         }
     }
 }
@@ -112,7 +112,7 @@ pub(super) fn within(key: &str, found: u64, least: u64, most: u64) -> Result<u64
         Err(Mistake::new(
             key,
             found,
-            format!("a whole number from {least} to {most}"),
+            format!("an integer from {least} to {most}"),
         ))
     }
 }
@@ -146,8 +146,8 @@ pub(super) fn reachable<'a>(
     let Some(here) = ip(own) else {
         return Ok(());
     };
-    let allowed = "HOST:PORT at which the other nodes find this one; it is that of initial_members, \
-                   else peer_listen, unless peer_address says another";
+    let allowed = "the HOST:PORT at which other nodes can reach this node; peer_address defaults to this node's entry in \
+         initial_members, or else to peer_listen";
     if here.is_unspecified() {
         return Err(Mistake::new("peer_address", own, allowed));
     }
@@ -155,7 +155,7 @@ pub(super) fn reachable<'a>(
     match others.find(elsewhere) {
         Some(other) if here.is_loopback() => Err(Mistake::new(
             "peer_address",
-            format!("{own}, which {other} can't reach"),
+            format!("{own}, which {other} cannot reach"),
             allowed,
         )),
         _ => Ok(()),
@@ -184,9 +184,9 @@ pub(super) fn listens_to<'a>(
     match others.find(elsewhere) {
         Some(other) => Err(Mistake::new(
             "peer_listen",
-            format!("{peer_listen}, which {other} can't reach"),
+            format!("{peer_listen}, which {other} cannot reach"),
             format!(
-                "this machine's own address with its port, or 0.0.0.0:{}",
+                "an address of this machine with a port, or 0.0.0.0:{}",
                 peer_listen.port()
             ),
         )),

@@ -61,7 +61,7 @@ impl Protection {
         };
         let admin_access = named(&config.admin_access);
         if admin_asks == TokenPolicy::All && admin_access.is_none() {
-            let allowed = "the file with the tokens (`trellis token create`), or nobody could change anything";
+            let allowed = "a token file (see `trellis token create`), without which all changes would be refused";
             return Err(Mistake::new("admin_access", "empty", allowed));
         }
         let peer_tls = match mode("peer_tls", &config.peer_tls)? {
@@ -121,7 +121,7 @@ fn named(path: &Path) -> Option<PathBuf> {
 }
 
 fn folder(key: &str, path: &Path) -> Result<PathBuf, Mistake> {
-    let allowed = "the folder with tls.crt, tls.key and ca.crt";
+    let allowed = "a directory with tls.crt, tls.key and ca.crt";
     named(path).ok_or_else(|| Mistake::new(key, "empty", allowed))
 }
 

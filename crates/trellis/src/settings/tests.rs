@@ -51,7 +51,10 @@ fn beanstalkds_way_of_saying_where_to_listen() {
     );
     assert_eq!(
         listen("unix:"),
-        Err("configuration: listen is \"unix:\"; allowed is unix:PATH with a path of 1 to 107 bytes".into())
+        Err(
+            "configuration: listen is \"unix:\"; expected unix:PATH with a path of 1 to 107 bytes"
+                .into()
+        )
     );
 }
 
@@ -60,7 +63,7 @@ fn a_node_outside_its_own_list_of_members_is_a_mistake() {
     let found = check(|config| config.initial_members = vec!["a=h:1".into(), "b=h:2".into()]);
     assert_eq!(
         found.expect_err("trellis-0 is not in the list"),
-        "configuration: name is \"trellis-0\"; allowed is a name out of initial_members (a, b)"
+        "configuration: name is \"trellis-0\"; expected a name listed in initial_members (a, b)"
     );
 }
 
@@ -84,8 +87,7 @@ fn no_two_addresses_are_the_same() {
     let found = check(|config| config.port = 11301).expect_err("peers are there");
     assert_eq!(
         found,
-        "configuration: peer_listen is 127.0.0.1:11301; allowed is another address than \
-         127.0.0.1:11301, where clients connect"
+        "configuration: peer_listen is 127.0.0.1:11301; expected an address other than the client address 127.0.0.1:11301"
     );
     let found = check(|config| config.listen = vec!["0.0.0.0:11302".into()]);
     assert!(found.is_err_and(|why| why.contains("admin_listen is 127.0.0.1:11302")));
@@ -98,7 +100,7 @@ fn no_two_addresses_are_the_same() {
     });
     assert_eq!(
         found.expect_err("two nodes at one address"),
-        "configuration: initial_members is h:1 twice; allowed is each address once"
+        "configuration: initial_members is a list with h:1 twice; expected unique addresses"
     );
 }
 
@@ -129,8 +131,7 @@ fn the_http_api_gives_way_unless_somebody_asked_for_it() {
 /// Recorded in the membership, such an address is each reader's own machine.
 #[test]
 fn an_address_that_leads_nobody_here_is_a_mistake() {
-    let allowed = "allowed is HOST:PORT at which the other nodes find this one; it is that of \
-                   initial_members, else peer_listen, unless peer_address says another";
+    let allowed = "expected the HOST:PORT at which other nodes can reach this node; peer_address defaults to this node's entry in initial_members, or else to peer_listen";
     let unspecified = |config: &mut Config| config.peer_listen = "0.0.0.0:11301".into();
     assert_eq!(
         check(unspecified).expect_err("nobody's address"),
@@ -146,7 +147,7 @@ fn an_address_that_leads_nobody_here_is_a_mistake() {
     assert_eq!(
         found.expect_err("loopback"),
         format!(
-            "configuration: peer_address is 127.0.0.1:11301, which 10.0.0.1:11301 can't reach; {allowed}"
+            "configuration: peer_address is 127.0.0.1:11301, which 10.0.0.1:11301 cannot reach; {allowed}"
         )
     );
     let members = |own: &str| {
@@ -175,7 +176,7 @@ fn a_node_that_is_deaf_to_other_machines_is_a_mistake() {
     let found = check("127.0.0.1:11301", own, other).expect_err("it is deaf");
     assert!(
         found.starts_with(
-            "configuration: peer_listen is 127.0.0.1:11301, which 10.0.0.2:11301 can't reach"
+            "configuration: peer_listen is 127.0.0.1:11301, which 10.0.0.2:11301 cannot reach"
         ),
         "{found}"
     );
@@ -210,7 +211,7 @@ fn a_lease_outlasts_the_death_of_a_leader() {
     assert!(lease(10_000, 900).is_ok());
     let found = lease(10_000, 5_000).expect_err("8 s are no 10 s");
     assert!(
-        found.contains("node_lease_ms is 10000; allowed is a whole number from 13000 to"),
+        found.contains("node_lease_ms is 10000; expected an integer from 13000 to"),
         "{found}"
     );
     assert!(lease(13_000, 5_000).is_ok());
@@ -242,7 +243,7 @@ fn what_serve_would_not_do_as_meant_is_a_mistake() {
     let found = check(|config| config.user = "nobody-here".into());
     assert_eq!(
         found.expect_err("there is no such user"),
-        "configuration: user is \"nobody-here\"; allowed is a user of this system"
+        "configuration: user is \"nobody-here\"; expected an existing user"
     );
     assert!(check(|config| config.join = vec!["a b:1".into()]).is_err());
 }
@@ -264,14 +265,14 @@ fn times_that_contradict_each_other_are_refused() {
     let found = check(|config| config.election_max_ms = 400);
     assert_eq!(
         found.expect_err("shorter than the shortest"),
-        "configuration: election_max_ms is 400; allowed is a whole number from 501 to 120000 \
-         (more than election_min_ms)"
+        "configuration: election_max_ms is 400; expected an integer from 501 to 120000 \
+         (greater than election_min_ms)"
     );
     let found = check(|config| config.heartbeat_ms = 1000);
     assert_eq!(
         found.expect_err("no time for two of them"),
-        "configuration: election_min_ms is 500; allowed is a whole number from 2000 to 60000 \
-         (twice heartbeat_ms is the least)"
+        "configuration: election_min_ms is 500; expected an integer from 2000 to 60000 \
+         (at least twice heartbeat_ms)"
     );
     assert!(
         check(|config| config.node_lease_ms = 1000).is_err(),

@@ -28,7 +28,11 @@ pub struct BadReply {
 
 impl fmt::Display for BadReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "no beanstalk reply: \"{}\"", self.found.escape_ascii())
+        write!(
+            f,
+            "invalid beanstalkd reply: \"{}\"",
+            self.found.escape_ascii()
+        )
     }
 }
 

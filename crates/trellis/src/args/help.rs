@@ -1,0 +1,151 @@
+//! Adds to the derived `--help` what clap cannot derive: groups of commands, and examples.
+
+use std::fmt::Write as _;
+
+use clap::{Command, CommandFactory as _};
+
+use super::Cli;
+
+/// The headings of `trellis --help` and their commands.
+pub(crate) const GROUPS: &[(&str, &[&str])] = &[
+    ("Run Trellis", &["local", "serve", "config"]),
+    (
+        "Use queues",
+        &[
+            "queues",
+            "tubes",
+            "worker",
+            "apply",
+            "webhooks",
+            "schedules",
+            "outgoing",
+        ],
+    ),
+    ("Monitor a cluster", &["status", "health", "top"]),
+    (
+        "Operate a cluster",
+        &[
+            "member", "scale", "group", "drain", "upgrade", "rebuild", "snapshot", "token",
+        ],
+    ),
+    (
+        "Back up and migrate",
+        &["backup", "restore", "recover", "import", "export"],
+    ),
+    ("Utilities", &["completions", "idle"]),
+];
+
+/// One command line per line. Each is shown in the help of the command that it runs.
+const EXAMPLES: &str = include_str!("examples.txt");
+
+/// The complete command line, from which help, man pages and the reference are generated.
+pub(crate) fn command() -> Command {
+    let command = with_examples(Cli::command(), "trellis");
+    let (header, literal) = (
+        command.get_styles().get_header(),
+        command.get_styles().get_literal(),
+    );
+    let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    // Writing to a string cannot fail.
+    for (heading, names) in GROUPS {
+        let _ = writeln!(template, "\n{header}{heading}:{header:#}");
+        for name in *names {
+            let about = command.find_subcommand(name).and_then(Command::get_about);
+            let about = about.cloned().unwrap_or_default();
+            let _ = writeln!(template, "  {literal}{name:<13}{literal:#}{about}");
+        }
+    }
+    let _ = write!(
+        template,
+        "\n{header}Options:{header:#}\n{{options}}\n\nRun `trellis COMMAND --help` for options and examples."
+    );
+    command.help_template(template)
+}
+
+/// The examples of the command at `path`, such as `trellis queues send`.
+pub(crate) fn examples(path: &str) -> Vec<&'static str> {
+    let runs_it = |line: &&str| {
+        line.strip_prefix(path)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+    };
+    EXAMPLES.lines().filter(runs_it).collect()
+}
+
+fn with_examples(command: Command, path: &str) -> Command {
+    if command.has_subcommands() {
+        return command.mut_subcommands(|child| {
+            let path = format!("{path} {}", child.get_name());
+            with_examples(child, &path)
+        });
+    }
+    let examples = examples(path);
+    if examples.is_empty() {
+        return command;
+    }
+    let header = *command.get_styles().get_header();
+    command.after_help(format!(
+        "{header}Examples:{header:#}\n  {}",
+        examples.join("\n  ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_visible_command_is_in_exactly_one_group() {
+        let command = command();
+        let visible = command.get_subcommands().filter(|it| !it.is_hide_set());
+        let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
+        let mut grouped: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, visible, "update GROUPS");
+    }
+
+    /// clap does not wrap a template.
+    #[test]
+    fn the_overview_fits_into_80_columns() {
+        let help = command().render_long_help().to_string();
+        assert!(
+            help.contains("Use queues:\n  queues       Manage"),
+            "{help}"
+        );
+        for line in help.lines() {
+            assert!(line.chars().count() <= 80, "{line}");
+        }
+    }
+
+    #[test]
+    fn every_example_parses_and_appears_in_the_help_of_its_command() {
+        let root = command();
+        for line in EXAMPLES.lines() {
+            let words = shlex::split(line).expect(line);
+            let matches = root.clone().try_get_matches_from(words).expect(line);
+            let (mut command, mut matches) = (&root, &matches);
+            while let Some((name, inner)) = matches.subcommand() {
+                (command, matches) = (command.find_subcommand(name).expect(name), inner);
+            }
+            let shown = command.get_after_help().expect(line).to_string();
+            assert!(shown.contains(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn every_command_with_a_required_argument_has_an_example() {
+        fn check(command: &Command) {
+            let needs_one = command.get_arguments().any(clap::Arg::is_required_set);
+            assert!(
+                !needs_one || command.is_hide_set() || command.get_after_help().is_some(),
+                "add `{}` to examples.txt",
+                command.get_name()
+            );
+            command.get_subcommands().for_each(check);
+        }
+        check(&command());
+    }
+}
