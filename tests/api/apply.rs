@@ -213,7 +213,10 @@ fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
         done.contains(report) && done.contains("are signed with whsec_"),
         "{done}"
     );
-    assert!(done.contains("schedule opening: skipped: its time is in the past\n"), "{done}");
+    assert!(
+        done.contains("schedule opening: skipped: its time is in the past\n"),
+        "{done}"
+    );
     let again = apply(MORE, &[]);
     assert!(again.ends_with("0 changed, 4 unchanged\n"), "{again}");
     let later = apply(&MORE.replace("0 9 *", "0 10 *"), &[]);

@@ -210,4 +210,7 @@ pub struct Preview {
     pub discards: u64,
     /// Additional messages that it would discard within a minute unless they are delivered.
     pub discards_soon: u64,
+    /// Whether the proposed consumer has `headers` and they equal the current ones, whose values cannot be read.
+    #[serde(default)]
+    pub same_headers: bool,
 }

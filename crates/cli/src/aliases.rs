@@ -30,9 +30,9 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
     for word in command.iter().chain(rest) {
         match (line.last_mut(), *word) {
             (Some(flag), "true" | "false") if SWITCHES.contains(&flag.as_str()) => {
-                flag.extend(["=", word]);
+                flag.extend(["=", *word]);
             }
-            _ if dropped == Some(word) => {}
+            _ if dropped == Some(*word) => {}
             _ => line.push((*word).to_owned()),
         }
     }

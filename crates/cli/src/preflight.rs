@@ -98,7 +98,8 @@ pub fn preview(
             let consumer = json!(change.consumer);
             let newer = ["outage_grace_s", "headers", "id_prefix"];
             if let Some(field) = newer.into_iter().find(|it| consumer.get(it).is_some()) {
-                let detail = format!("the node runs an older release, which does not support {field}");
+                let detail =
+                    format!("the node runs an older release, which does not support {field}");
                 return Err(Problem::malformed(field, detail).into());
             }
             match retention {

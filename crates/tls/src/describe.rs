@@ -1,10 +1,30 @@
 //! Certificates and what is wrong with them, in words for whoever reads a log.
 
 use rustls::{AlertDescription, CertificateError, Error, pki_types::CertificateDer};
-use x509_parser::prelude::{ASN1Time, FromDer as _, GeneralName, X509Certificate, X509Name};
+use x509_parser::{
+    prelude::{ASN1Time, FromDer as _, GeneralName, X509Certificate, X509Name, X509Version},
+    public_key::PublicKey,
+};
 
 /// Names of a certificate that a line of log has room for.
 const NAMES_SHOWN: usize = 4;
+
+/// Completes a sentence about a certificate, such as one that `openssl x509 -req` issued without extensions.
+pub(crate) const OLD_VERSION: &str =
+    "is not X.509 version 3; issue it again with a subjectAltName extension";
+
+pub(crate) fn is_old_version(der: &CertificateDer<'_>) -> bool {
+    X509Certificate::from_der(der).is_ok_and(|(_, it)| it.version() != X509Version::V3)
+}
+
+/// The size in bits of a certificate's key, if it is an RSA key.
+pub(crate) fn rsa_bits(der: &CertificateDer<'_>) -> Option<usize> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    match certificate.public_key().parsed().ok()? {
+        PublicKey::RSA(key) => Some(key.key_size()),
+        _ => None,
+    }
+}
 
 /// For whom a certificate is, and who issued it.
 pub(crate) fn certificate(der: &CertificateDer<'_>) -> String {

@@ -4,11 +4,13 @@
 //! independent of the protocol that a port serves.
 
 mod aside;
+mod client;
 mod describe;
 mod limited_log;
 mod outgoing;
 mod pair;
 mod peers;
+mod pem;
 mod port;
 mod secret;
 mod server;
@@ -17,10 +19,12 @@ mod stream;
 mod watched;
 
 pub use aside::Handshakes;
+pub use client::{connect_blocking, handshake_failure};
 pub use limited_log::RateLimitedLog;
 pub use outgoing::{outgoing, outgoing_without_roots};
 pub use pair::provider;
 pub use peers::{NoTls, PeerTls};
+pub use pem::normalize_pem;
 pub use port::{PortFigures, PortState};
 pub use secret::{hmac_sha256, is_same, random, sha256};
 pub use server::{ClientCertificates, ServerTls, begins_with_tls};

@@ -9,7 +9,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use crate::describe;
+use crate::{describe, normalize_pem};
 
 /// The certificate with those between it and its CA.
 pub(crate) const CERTIFICATE: &str = "tls.crt";
@@ -47,28 +47,40 @@ pub(crate) struct Authorities {
 pub(crate) fn pair(folder: &Path, certificate: &[u8], key: &[u8]) -> Result<Pair, String> {
     let shown = folder.join(KEY);
     let shown = shown.display();
+    let key = normalize_pem(key);
     if key.windows(9).any(|part| part == b"ENCRYPTED") {
         return Err(format!(
             "{shown} is encrypted; the key must not have a passphrase"
         ));
     }
-    let key = PrivateKeyDer::from_pem_slice(without_mark(key)).map_err(|error| match error {
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| match error {
         pem::Error::NoItemsFound => format!("{shown} contains no private key (PEM)"),
         other => format!("{shown} contains no readable private key: {other}"),
     })?;
-    let signing = ring::sign::any_supported_type(&key).map_err(|_| {
-        format!(
-            "{shown} contains an unsupported key; expected RSA, ECDSA (P-256, P-384) or Ed25519"
-        )
-    })?;
     let path = folder.join(CERTIFICATE);
     let chain = certificates(&path, certificate)?;
+    let signing = ring::sign::any_supported_type(&key).map_err(|_| {
+        let mut sizes = chain.iter().filter_map(describe::rsa_bits);
+        let cause = match sizes.find(|bits| !(2_048..=4_096).contains(bits)) {
+            Some(bits) => format!("is an RSA key of {bits} bits"),
+            None => "is damaged or of an unsupported type".to_owned(),
+        };
+        format!("{shown} {cause}; use RSA (2048 to 4096 bits), ECDSA (P-256, P-384) or Ed25519")
+    })?;
     let is_own = |certificate: &CertificateDer<'static>| {
         let alone = CertifiedKey::new(vec![certificate.clone()], Arc::clone(&signing));
         alone.keys_match().is_ok()
     };
     let own = chain.iter().position(is_own);
     let own = own.ok_or_else(|| {
+        // The key of such a certificate cannot be compared.
+        if chain.iter().any(describe::is_old_version) {
+            return format!(
+                "the certificate in {} {}",
+                path.display(),
+                describe::OLD_VERSION
+            );
+        }
         format!(
             "{shown} does not belong to the certificate in {}",
             path.display()
@@ -104,18 +116,16 @@ pub(crate) fn authorities(folder: &Path, file: &[u8]) -> Result<Authorities, Str
     })
 }
 
-fn certificates(path: &Path, file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_mark(file)).collect();
+pub(crate) fn certificates(
+    path: &Path,
+    file: &[u8],
+) -> Result<Vec<CertificateDer<'static>>, String> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize_pem(file)).collect();
     let found = found.map_err(|error| format!("{} is not valid PEM: {error}", path.display()))?;
     if found.is_empty() {
         return Err(format!("{} contains no certificate (PEM)", path.display()));
     }
     Ok(found)
-}
-
-/// Some editors begin a file with a mark that says UTF-8.
-fn without_mark(file: &[u8]) -> &[u8] {
-    file.strip_prefix(b"\xef\xbb\xbf").unwrap_or(file)
 }
 
 /// Number `own` first, behind each certificate its issuer's, and then whatever else there is: not every client looks for

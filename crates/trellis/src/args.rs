@@ -15,12 +15,13 @@ use trellis_cli::{
     outgoing::{OutgoingCommand, SchedulesCommand, WebhooksCommand},
     project::ApplyArgs,
     queues::{FilterArgs, PageArgs, QueuesCommand},
+    units::{bytes, seconds_within},
     worker::WorkerArgs,
 };
 
 /// A replicated, highly available beanstalkd with managed queues.
 #[derive(Debug, Parser)]
-#[command(name = "trellis", version, disable_help_subcommand = true)]
+#[command(name = "trellis", version)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -47,14 +48,15 @@ pub(crate) enum Command {
     Top {
         #[command(flatten)]
         admin: AdminArgs,
-        /// Seconds between updates.
-        #[arg(long, value_name = "SECONDS", default_value_t = 2,
-              value_parser = clap::value_parser!(u64).range(1..=3_600))]
+        /// Time between updates.
+        #[arg(long, value_name = "TIME", default_value_t = 2,
+              value_parser = seconds_within::<u64>(1..=3_600))]
         every: u64,
     },
     /// Manage queues and their messages.
     ///
     /// A managed queue is a tube with retries, dead letters and limits that apply to every worker.
+    #[command(aliases = ["queue"])]
     Queues {
         #[command(subcommand)]
         what: Box<QueuesCommand>,
@@ -66,11 +68,13 @@ pub(crate) enum Command {
     /// Prints the changes. Applying the same file again changes nothing.
     Apply(Box<ApplyArgs>),
     /// Deliver the messages of a queue to a URL.
+    #[command(aliases = ["webhook"])]
     Webhooks {
         #[command(subcommand)]
         what: WebhooksCommand,
     },
     /// Manage cron and one-time schedules.
+    #[command(aliases = ["schedule"])]
     Schedules {
         #[command(subcommand)]
         what: Box<SchedulesCommand>,
@@ -81,11 +85,13 @@ pub(crate) enum Command {
         what: OutgoingCommand,
     },
     /// Inspect, clear and place beanstalkd tubes.
+    #[command(aliases = ["tube"])]
     Tubes {
         #[command(subcommand)]
         what: TubesCommand,
     },
     /// List, add and remove cluster members.
+    #[command(aliases = ["members"])]
     Member {
         #[command(subcommand)]
         what: MemberCommand,
@@ -93,6 +99,7 @@ pub(crate) enum Command {
     /// Shard tubes across groups of nodes.
     ///
     /// Each group is a cluster that stores some of the tubes. Clients can use every tube through any node.
+    #[command(aliases = ["groups"])]
     Group {
         #[command(subcommand)]
         what: GroupCommand,
@@ -178,9 +185,9 @@ pub(crate) enum Command {
     /// Transfers leadership and closes the node's client connections.
     Drain {
         /// First wait until the other nodes form a majority and clients have finished their reserved jobs, for at most
-        /// SECONDS in total (240 if no value is given).
-        #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "240",
-              value_parser = clap::value_parser!(u64).range(1..=604_800))]
+        /// TIME in total (240 seconds if no value is given).
+        #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "240",
+              value_parser = seconds_within::<u64>(1..=604_800))]
         wait: Option<u64>,
         #[command(flatten)]
         admin: NodeArgs,
@@ -203,8 +210,8 @@ pub(crate) enum Command {
     /// Exits with 0 if the node is ready and with 1 if it is not.
     Health {
         /// Retry for up to this long until the node is reachable and ready.
-        #[arg(long, value_name = "SECONDS", default_value_t = 0,
-              value_parser = clap::value_parser!(u64).range(..=604_800))]
+        #[arg(long, value_name = "TIME", default_value_t = 0,
+              value_parser = seconds_within::<u64>(0..=604_800))]
         wait: u64,
         #[command(flatten)]
         admin: NodeArgs,
@@ -213,7 +220,8 @@ pub(crate) enum Command {
     ///
     /// Keeps a container without a shell running for `kubectl exec`.
     Idle,
-    /// Create access tokens.
+    /// Create, list and revoke access tokens.
+    #[command(aliases = ["tokens"])]
     Token {
         #[command(subcommand)]
         what: TokenCommand,
@@ -252,11 +260,34 @@ pub(crate) enum TokenCommand {
         rights: Vec<String>,
         /// Access file that the nodes read (`admin_access`). Created if missing. With -, the entry is printed
         /// after the token instead.
+        /// Without this flag, the cluster stores the token, which is then valid only for the HTTP API.
         #[arg(long, value_name = "FILE")]
-        file: PathBuf,
+        file: Option<PathBuf>,
         /// Days until the token expires.
         #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..))]
         days: Option<u32>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// List tokens, without their secrets.
+    #[command(alias = "ls")]
+    List {
+        /// Access file to read. Default: list the tokens that the cluster stores.
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Revoke a token.
+    #[command(aliases = ["rm", "remove", "delete"])]
+    Revoke {
+        /// ID or name of the token.
+        token: String,
+        /// Access file from which to remove it. Default: revoke a token that the cluster stores.
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        common: CommonArgs,
     },
 }
 
@@ -264,9 +295,13 @@ pub(crate) enum TokenCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum TubesCommand {
     /// List up to 100 tubes with their job counts.
+    #[command(aliases = ["ls"])]
     List {
         #[command(flatten)]
         admin: AdminArgs,
+        /// HTTP API endpoint to use instead of the admin endpoint.
+        #[arg(long, value_name = "URL")]
+        api: Option<String>,
         /// Sort order.
         #[arg(long, value_enum, default_value = "backlog")]
         sort: TubeOrder,
@@ -299,6 +334,7 @@ pub(crate) enum TubesCommand {
         admin: AdminArgs,
     },
     /// List jobs without changing them.
+    #[command(aliases = ["messages"])]
     Jobs {
         /// Tube name.
         tube: String,
@@ -310,6 +346,7 @@ pub(crate) enum TubesCommand {
         common: CommonArgs,
     },
     /// Delete jobs, except reserved ones.
+    #[command(aliases = ["purge"])]
     Clear {
         /// Tube name.
         tube: String,
@@ -326,6 +363,7 @@ pub(crate) enum TubesCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// List the members.
+    #[command(aliases = ["ls"])]
     List {
         #[command(flatten)]
         admin: AdminArgs,
@@ -345,6 +383,7 @@ pub(crate) enum MemberCommand {
     /// Remove a member permanently.
     ///
     /// Its ID is never reused.
+    #[command(aliases = ["rm", "delete"])]
     Remove {
         /// Member name or ID (16 hexadecimal digits).
         member: String,
@@ -390,6 +429,7 @@ pub(crate) enum BackupCommand {
     /// Save a backup of a running cluster.
     Save(SaveArgs),
     /// List the backups in a directory, newest first.
+    #[command(aliases = ["ls"])]
     List {
         /// The directory.
         directory: PathBuf,
@@ -505,7 +545,7 @@ pub(crate) struct ServeArgs {
     #[arg(short = 'p', long, value_name = "PORT")]
     pub port: Option<u16>,
     /// Maximum size of a job body in bytes, up to 67108864.
-    #[arg(short = 'z', long, value_name = "BYTES")]
+    #[arg(short = 'z', long, value_name = "SIZE", value_parser = bytes)]
     pub body_bytes_max: Option<u64>,
     /// Switch to USER after binding the ports.
     #[arg(short = 'u', long, value_name = "USER")]
@@ -648,10 +688,10 @@ impl ServeArgs {
 }
 
 /// Arguments of `trellis local`.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct LocalArgs {
     /// Number of nodes per group.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
+    #[arg(long, default_value_t = 3, default_value_if("ephemeral", "true", "1"), value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
     /// Number of groups (shards). Assign tubes to them with `trellis tubes place`.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
@@ -666,6 +706,10 @@ pub(crate) struct LocalArgs {
     /// Do not restart nodes that exit. By default, they are restarted after 3 seconds.
     #[arg(long)]
     pub no_restart: bool,
+    /// Run a throwaway cluster for tests, with free ports, a temporary directory and, by default, one node. Prints its
+    /// addresses as one line of JSON when it is ready, and deletes its data when it stops.
+    #[arg(long, conflicts_with_all = ["data_dir", "base_port"])]
+    pub ephemeral: bool,
     /// Configuration file for all nodes. The settings that `local` chooses override it.
     #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
     pub config: Option<PathBuf>,

@@ -1,3 +1,5 @@
+mod values;
+
 use std::{env, fmt, fs, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -397,6 +399,10 @@ fn put(
             allowed: format!("one of {}", known.join(", ")),
         });
     }
+    let value = values::normalize(key, &value).map_err(|allowed| Mistake {
+        place: place.to_owned(),
+        ..Mistake::new(key, &value, allowed)
+    })?;
     // Alone in a table, so that the decoder can only complain of this key.
     let alone = Table::from_iter([(key.to_owned(), value.clone())]);
     if let Err(error) = alone.try_into::<Config>() {

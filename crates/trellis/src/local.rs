@@ -1,5 +1,6 @@
 //! `trellis local`: a whole cluster on this machine, the quick start.
 
+mod ephemeral;
 mod groups;
 mod shape;
 
@@ -18,7 +19,10 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
 };
-use trellis_cli::{client::Client, output::print};
+use trellis_cli::{
+    client::Client,
+    output::{notice, print},
+};
 
 use crate::{
     args::LocalArgs,
@@ -54,17 +58,17 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
-    let local = Local::new(args)?;
-    let _running = shape::take(args)?;
+    let mut args = args.clone();
+    let _ephemeral = args
+        .ephemeral
+        .then(|| ephemeral::Ephemeral::prepare(&mut args))
+        .transpose()?;
+    let local = Local::new(&args)?;
+    let _running = shape::take(&args)?;
     let result = runtime.block_on(local.run());
     // A question that is still on its way must not hold up the end.
     runtime.shutdown_background();
     result
-}
-
-/// One line on standard output; whoever closed it is not interested.
-macro_rules! say {
-    ($($arg:tt)*) => { print(&format!("{}\n", format_args!($($arg)*))) };
 }
 
 struct Local {
@@ -72,6 +76,8 @@ struct Local {
     restart: bool,
     /// Nodes in each group.
     group_size: usize,
+    /// The JSON that an ephemeral cluster prints when it is ready.
+    addresses: Option<String>,
 }
 
 /// One of the nodes, whether it runs or not.
@@ -152,11 +158,23 @@ impl Local {
                 arguments,
             });
         }
+        let ports = nodes.iter().map(|node| node.ports);
         Ok(Self {
+            addresses: args
+                .ephemeral
+                .then(|| ephemeral::addresses(ports, &args.data_dir).to_string()),
             nodes,
             restart: !args.no_restart,
             group_size: args.nodes.into(),
         })
+    }
+
+    /// Prints a line of progress. An ephemeral cluster reserves standard output for its JSON.
+    fn say(&self, line: &str) {
+        match self.addresses {
+            Some(_) => notice(line),
+            None => print(&format!("{line}\n")),
+        }
     }
 
     async fn run(self) -> Result<(), Failure> {
@@ -189,7 +207,7 @@ impl Local {
                 _ = terminate.recv() => None,
                 _ = hang_up.recv() => None,
                 _ = refuse_puts.recv() => {
-                    say!("SIGUSR1: all nodes refuse puts until they are restarted");
+                    self.say("SIGUSR1: all nodes refuse puts until they are restarted");
                     tell_all(&pids, Signal::USR1);
                     continue;
                 }
@@ -198,12 +216,12 @@ impl Local {
             match happening {
                 Happening::Ready(at) => {
                     let Node { index, ports, .. } = &self.nodes[at];
-                    say!(
+                    self.say(&format!(
                         "node {index} ready: clients 127.0.0.1:{}, admin http://127.0.0.1:{}, API http://127.0.0.1:{}/v1",
                         ports.clients,
                         ports.admin,
                         ports.api
-                    );
+                    ));
                     ready[at] = true;
                     if !announced && ready.iter().all(|ready| *ready) {
                         announced = true;
@@ -212,18 +230,29 @@ impl Local {
                 }
                 Happening::Joined(joined) => {
                     if let Err(why) = joined {
-                        say!("cannot connect the groups: {why}");
+                        self.say(&format!("cannot connect the groups: {why}"));
+                        // A test that waits for the addresses must not wait forever.
+                        if self.addresses.is_some() {
+                            stop(&mut pids, &mut happenings).await;
+                            return Err(Failure::new(Exit::Failed, "the cluster is incomplete"));
+                        }
+                    } else if let Some(addresses) = &self.addresses {
+                        print(&format!("{addresses}\n"));
                     } else {
+                        self.say(&format!(
+                            "dashboard: http://127.0.0.1:{}/",
+                            self.nodes[0].ports.api
+                        ));
                         let clients: Vec<String> = self
                             .nodes
                             .iter()
                             .map(|node| format!("127.0.0.1:{}", node.ports.clients))
                             .collect();
-                        say!(
+                        self.say(&format!(
                             "cluster ready after {:.1} s: connect any beanstalkd client to {}; press Ctrl-C to stop",
                             begin.elapsed().as_secs_f32(),
                             clients.join(" or ")
-                        );
+                        ));
                     }
                 }
                 Happening::Died(at, status) => {
@@ -247,10 +276,10 @@ impl Local {
                         ));
                     }
                     if self.restart {
-                        say!(
+                        self.say(&format!(
                             "node {index} exited ({how}); restarting it in {} s",
                             RESTART_AFTER.as_secs()
-                        );
+                        ));
                         let tell = tell.clone();
                         tokio::spawn(async move {
                             sleep(RESTART_AFTER).await;
@@ -258,7 +287,7 @@ impl Local {
                             let _ = tell.send(Happening::StartAgain(at)).await;
                         });
                     } else {
-                        say!("node {index} exited ({how})");
+                        self.say(&format!("node {index} exited ({how})"));
                         if pids.iter().all(Option::is_none) {
                             return Err(Failure::new(Exit::Temporary, "all nodes have exited"));
                         }
@@ -267,7 +296,7 @@ impl Local {
                 Happening::StartAgain(at) => match self.start(at, &tell) {
                     Ok(pid) => pids[at] = pid,
                     Err(Failure { message, .. }) => {
-                        say!("node {}: {message}", self.nodes[at].index);
+                        self.say(&format!("node {}: {message}", self.nodes[at].index));
                         let tell = tell.clone();
                         tokio::spawn(async move {
                             sleep(RESTART_AFTER).await;
@@ -277,7 +306,7 @@ impl Local {
                 },
             }
         }
-        say!("stopping");
+        self.say("stopping");
         stop(&mut pids, &mut happenings).await;
         Ok(())
     }
@@ -317,11 +346,10 @@ impl Local {
         let api = match TcpListener::bind((Ipv4Addr::LOCALHOST, node.ports.api)) {
             Ok(_) => format!("api_listen=127.0.0.1:{}", node.ports.api),
             Err(error) => {
-                say!(
+                self.say(&format!(
                     "node {} has no HTTP API: port {}: {error}",
-                    node.index,
-                    node.ports.api
-                );
+                    node.index, node.ports.api
+                ));
                 "api_listen=off".to_owned()
             }
         };

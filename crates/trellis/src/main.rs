@@ -32,7 +32,7 @@ use std::process::ExitCode;
 use clap::FromArgMatches as _;
 use trellis_cli::{
     admin::{groups, scale, top, upgrade},
-    exit, outgoing, project, queues, worker,
+    aliases, exit, outgoing, project, queues, worker,
 };
 
 use args::{Cli, Command, ConfigCommand, ServeArgs, TubesCommand, UpgradeCommand};
@@ -47,9 +47,20 @@ use settings::Settings;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// Parses the command line, or else its translation from another spelling.
+fn parse() -> Result<Cli, clap::Error> {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let matches = args::help::command()
+        .try_get_matches_from(&arguments)
+        .or_else(|error| match aliases::translate(&arguments) {
+            Some(translated) => args::help::command().try_get_matches_from(translated),
+            None => Err(error),
+        })?;
+    Cli::from_arg_matches(&matches)
+}
+
 fn main() -> ExitCode {
-    let matches = args::help::command().try_get_matches();
-    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
+    let cli = match parse() {
         Ok(cli) => cli,
         Err(error) => {
             // `--help` and `--version` come here too.
@@ -143,10 +154,11 @@ fn tubes(what: TubesCommand) -> Result<(), Failure> {
     match what {
         TubesCommand::List {
             admin,
+            api,
             sort,
             prefix,
             json,
-        } => top::tubes(&admin, sort, &prefix, json),
+        } => top::tubes(&admin, api.as_deref(), sort, &prefix, json),
         TubesCommand::Place {
             pattern,
             group,

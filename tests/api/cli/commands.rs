@@ -20,10 +20,18 @@ fn messages_move_and_patterns_pause() {
     let shell = Shell::new();
     shell.ok("queues create a.1");
     shell.ok("queues create a.2");
-    shell.run("queues send a.1 --lines", numbers(3)).has(0, "sent");
-    shell.run("queues move a.1 --to typo --yes", "").has(1, "queue_not_found");
-    shell.ok("queues move a.1 --to a.2 msg_2").has(0, "moved: 1");
-    shell.ok("queues move a.1 --to a.2 --yes").has(0, "moved: 2");
+    shell
+        .run("queues send a.1 --lines", numbers(3))
+        .has(0, "sent");
+    shell
+        .run("queues move a.1 --to typo --yes", "")
+        .has(1, "queue_not_found");
+    shell
+        .ok("queues move a.1 --to a.2 msg_2")
+        .has(0, "moved: 1");
+    shell
+        .ok("queues move a.1 --to a.2 --yes")
+        .has(0, "moved: 2");
     assert_eq!(shell.get("a.2")["ready"], 3);
     let paused = || ["a.1", "a.2"].map(|name| shell.get(name)["pause_left_s"] != 0);
     shell.ok("queues pause a.*");
@@ -50,16 +58,21 @@ fn lines_from_an_open_pipe_are_sent_as_they_arrive() {
     assert_eq!(shell.get("q/messages")["messages"][2]["body"], 34);
     pipe.write_all(b"oops\n").expect("it reads");
     let error = std::io::read_to_string(sender.0.stderr.take().expect("a pipe")).expect("text");
-    assert!(error.contains("sent 3 messages; nothing was sent from line 4 on"), "{error}");
+    assert!(
+        error.contains("sent 3 messages; nothing was sent from line 4 on"),
+        "{error}"
+    );
 }
 
 #[test]
 fn a_stopped_webhook_is_shown_with_its_url() {
     let (shell, receiver) = (Shell::new(), Receiver::start(|_| Reaction::Answer(410, "")));
-    let url = receiver.url().to_string();
+    let url = receiver.url();
     shell.ok("queues create q");
     shell.ok("queues create plain");
-    shell.ok(&format!("webhooks set q --url {url} --header 'X-Key: a:b' --id-prefix eu-"));
+    shell.ok(&format!(
+        "webhooks set q --url {url} --header 'X-Key: a:b' --id-prefix eu-"
+    ));
     shell.ok("queues send q 1");
     let webhooks = wait_for("the stop", || {
         let webhooks = shell.ok("webhooks list --json").json()["webhooks"].take();
@@ -71,7 +84,11 @@ fn a_stopped_webhook_is_shown_with_its_url() {
     assert_eq!(webhooks.as_array().map(Vec::len), Some(1));
     assert_eq!(webhooks[0]["id_prefix"], "eu-");
     shell.ok("webhooks list").has(0, &url).has(0, "stopped: ");
-    shell.ok("queues stats q").has(0, &url).has(0, "stopped: ").has(0, "headers: x-key");
+    shell
+        .ok("queues stats q")
+        .has(0, &url)
+        .has(0, "stopped: ")
+        .has(0, "headers: x-key");
     shell.ok(&format!("webhooks set q --url {url} --no-headers"));
     assert!(shell.get("q")["consumer"]["headers"].is_null());
 }
@@ -89,7 +106,11 @@ fn tokens_are_listed_and_revoked_in_the_cluster_and_in_a_file() {
         run("revoke ci").has(0, "revoked");
         run("revoke ci").has(1, "no token");
         let tokens = run("list --json").json()["tokens"].take();
-        run(&format!("revoke {}", tokens[0]["id"].as_str().expect("an ID"))).has(0, "revoked");
+        run(&format!(
+            "revoke {}",
+            tokens[0]["id"].as_str().expect("an ID")
+        ))
+        .has(0, "revoked");
         let left = run("list --json").json()["tokens"].take();
         assert_eq!(left.as_array().expect("tokens")[..], [tokens[1].clone()]);
     }

@@ -3,10 +3,12 @@
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::{SocketAddr, TcpListener},
+    os::fd::OwnedFd,
     sync::{Arc, Mutex},
     thread,
 };
 
+use rustix::net;
 use serde_json::json;
 
 use super::Shell;
@@ -20,53 +22,94 @@ pub(super) struct Mock {
 impl Mock {
     pub(super) fn start(mut respond: impl FnMut(&str) -> (u16, String) + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let (address, requests) = (listener.local_addr().expect("an address"), Arc::new(Mutex::new(Vec::new())));
+        let (address, requests) = (
+            listener.local_addr().expect("an address"),
+            Arc::new(Mutex::new(Vec::new())),
+        );
         let log = Arc::clone(&requests);
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let mut reader = BufReader::new(&stream);
                 let head = reader.by_ref().lines().map_while(Result::ok);
                 let head: Vec<_> = head.take_while(|line| !line.is_empty()).collect();
-                let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-                let (Some(line), Ok(())) = (head.first(), reader.read_exact(&mut vec![0; length.unwrap_or(0)])) else {
+                let length = head
+                    .iter()
+                    .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+                let (Some(line), Ok(())) = (
+                    head.first(),
+                    reader.read_exact(&mut vec![0; length.unwrap_or(0)]),
+                ) else {
                     continue;
                 };
                 let (status, body) = respond(line);
                 log.lock().expect("no panic").push(line.clone());
                 let length = body.len();
-                let _ = write!(stream, "HTTP/1.1 {status} X\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
+                let _ = write!(
+                    stream,
+                    "HTTP/1.1 {status} X\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+                );
             }
         });
         Self { address, requests }
     }
 }
 
+/// A port that refuses connections for as long as the socket exists.
+pub(super) fn closed_port() -> (OwnedFd, SocketAddr) {
+    let socket =
+        net::socket(net::AddressFamily::INET, net::SocketType::STREAM, None).expect("a socket");
+    net::bind(&socket, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port");
+    let address = net::getsockname(&socket).expect("an address");
+    (socket, address.try_into().expect("an IP address"))
+}
+
 #[test]
 fn commands_skip_nodes_that_are_down() {
     let shell = Shell::new();
     let proxy = Mock::start(|_| (502, "no backend".to_owned()));
-    // Bound but not listening, so connections are refused and nobody else gets the port.
-    let closed = tokio::net::TcpSocket::new_v4().expect("a socket");
-    closed.bind(([127, 0, 0, 1], 0).into()).expect("a port");
-    let down = format!("{},{}", closed.local_addr().expect("an address"), proxy.address);
+    let (_socket, closed) = closed_port();
+    let down = format!("{closed},{}", proxy.address);
     let (api, admin) = (shell.cluster.api_address(0), shell.cluster.admin_address(0));
-    for line in ["queues create q", "queues send q 1", "queues stats q", "schedules list"] {
+    for line in [
+        "queues create q",
+        "queues send q 1",
+        "queues stats q",
+        "schedules list",
+    ] {
         shell.ok(&format!("{line} --api {down},{api}"));
     }
     assert_eq!(shell.get("q")["ready"], 1);
-    for line in ["status", "member list", "upgrade check", "backup save backup"] {
+    for line in [
+        "status",
+        "member list",
+        "upgrade check",
+        "backup save backup",
+    ] {
         shell.ok(&format!("{line} --addr {down},{admin}"));
     }
-    shell.run(&format!("queues list --api {down}"), "").has(1, "502");
-    shell.run(&format!("drain --addr {down},{admin}"), "").has(64, "one specific node");
+    shell
+        .run(&format!("queues list --api {down}"), "")
+        .has(1, "502");
+    shell
+        .run(&format!("drain --addr {down},{admin}"), "")
+        .has(64, "one specific node");
 }
 
 #[test]
 fn a_write_that_may_have_been_applied_is_repeated_only_with_a_key() {
     let shell = Shell::new();
     shell.ok("queues create q");
-    let proxy = Mock::start(|line| (if line.starts_with("GET") { 404 } else { 504 }, String::new()));
-    let send = format!("queues send q 1 --api {},{}", proxy.address, shell.cluster.api_address(0));
+    let proxy = Mock::start(|line| {
+        (
+            if line.starts_with("GET") { 404 } else { 504 },
+            String::new(),
+        )
+    });
+    let send = format!(
+        "queues send q 1 --api {},{}",
+        proxy.address,
+        shell.cluster.api_address(0)
+    );
     shell.run(&send, "").has(1, "504");
     assert_eq!(shell.get("q")["ready"], 0);
     shell.ok(&format!("{send} --idempotency-key k"));

@@ -8,6 +8,7 @@ mod import;
 mod project;
 mod proxy;
 mod spellings;
+mod tls;
 mod worker;
 
 use std::{
@@ -113,6 +114,7 @@ impl Shell {
         command
     }
 
+    /// A line is split at spaces, or as a shell would if it has an argument in single quotes.
     fn start(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
         self.command(&binary(), input.as_ref())
             .args(match line.contains(" '") {

@@ -33,8 +33,14 @@ fn each_difference_is_applied_exactly_once() {
         apply().has(0, "\n0 changed");
     }
     shell
-        .run("apply -f -", format!("{SCHEDULE}queue = 'q'\nat = 2020-01-04T09:00:00Z"))
-        .has(0, "warning: standard input: line 4: schedule s is not applied");
+        .run(
+            "apply -f -",
+            format!("{SCHEDULE}queue = 'q'\nat = 2020-01-04T09:00:00Z"),
+        )
+        .has(
+            0,
+            "warning: standard input: line 4: schedule s is not applied",
+        );
 }
 
 #[test]
@@ -43,12 +49,20 @@ fn a_refusal_by_the_cluster_names_its_line_in_a_dry_run_too() {
     for (rest, place) in [
         ("url = 'nonsense'".to_owned(), "line 3: queue q"),
         ("dead_letter_queue = 'q'".to_owned(), "line 3: queue q"),
-        (format!("{SCHEDULE}queue = 'q'\ncron = '0 25 * * *'"), "line 6: schedule s"),
-        (format!("{SCHEDULE}queue = 'typo'\ncron = '@daily'"), "line 5: schedule s"),
+        (
+            format!("{SCHEDULE}queue = 'q'\ncron = '0 25 * * *'"),
+            "line 6: schedule s",
+        ),
+        (
+            format!("{SCHEDULE}queue = 'typo'\ncron = '@daily'"),
+            "line 5: schedule s",
+        ),
     ] {
         fs::write(shell.path("p.toml"), format!("{QUEUE}{rest}")).expect("a file");
         let dry = shell.run("apply -f p.toml --dry-run", "");
-        let real = shell.run("apply -f p.toml", "").has(1, &format!("p.toml: {place}"));
+        let real = shell
+            .run("apply -f p.toml", "")
+            .has(1, &format!("p.toml: {place}"));
         assert_eq!((dry.code, dry.err), (real.code, real.err));
         assert_eq!(shell.get("q")["code"], "queue_not_found");
     }

@@ -24,7 +24,8 @@ fn wait_for_line(shell: &Shell, file: &str) -> String {
 #[test]
 fn commands_and_their_children_end_with_a_killed_worker() {
     let shell = shell_with_a_message();
-    let worker = shell.spawn("worker --queue q --time-limit 0 --exec 'sleep 600 & echo $! > child; wait'");
+    let worker =
+        shell.spawn("worker --queue q --time-limit 0 --exec 'sleep 600 & echo $! > child; wait'");
     let child = wait_for_line(&shell, "child");
     let state = || fs::read_to_string(format!("/proc/{child}/stat"));
     assert!(state().is_ok());
@@ -45,14 +46,19 @@ fn a_command_can_clean_up_after_its_time_limit() {
     wait_for_line(&shell, "cleaned");
     wait_for("the failure", || {
         let dead = shell.get("q/dead-letters");
-        (dead["messages"][0]["error"] == "timed out after 2 s").then_some(()).ok_or(dead)
+        (dead["messages"][0]["error"] == "timed out after 2 s")
+            .then_some(())
+            .ok_or(dead)
     });
 }
 
 #[test]
 fn a_worker_repeats_every_kind_of_request_after_a_proxy_error() {
     let shell = shell_with_a_message();
-    let pulled = shell.api().does("POST", "/queues/q/pull", json!({})).to_string();
+    let pulled = shell
+        .api()
+        .does("POST", "/queues/q/pull", json!({}))
+        .to_string();
     let mut is_down = false;
     let proxy = Mock::start(move |_| {
         // Every other request fails, starting with the check of the queue.
@@ -62,11 +68,21 @@ fn a_worker_repeats_every_kind_of_request_after_a_proxy_error() {
             false => (200, pulled.clone()),
         }
     });
-    let _worker = shell.spawn(&format!("worker --queue q --exec true --api {}", proxy.address));
+    let _worker = shell.spawn(&format!(
+        "worker --queue q --exec true --api {}",
+        proxy.address
+    ));
     wait_for("the retries", || {
         let requests = proxy.requests.lock().expect("no panic");
-        let kinds = requests.iter().take(7).map(|line| line.split(['/', '?', ' ']).nth(5));
-        let kinds: Vec<_> = kinds.map(|kind| kind.unwrap_or_default().to_owned()).collect();
-        (kinds == ["HTTP", "pull", "settle", "settle", "pull", "pull", "settle"]).then_some(()).ok_or(kinds)
+        let kinds = requests
+            .iter()
+            .take(7)
+            .map(|line| line.split(['/', '?', ' ']).nth(5));
+        let kinds: Vec<_> = kinds
+            .map(|kind| kind.unwrap_or_default().to_owned())
+            .collect();
+        (kinds == ["HTTP", "pull", "settle", "settle", "pull", "pull", "settle"])
+            .then_some(())
+            .ok_or(kinds)
     });
 }

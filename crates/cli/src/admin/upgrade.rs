@@ -13,9 +13,10 @@ use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
 use super::scale::ordinal;
 use crate::{
     args::AdminArgs,
-    client::Client,
+    client::{Client, addresses},
     exit::{Exit, Failure},
     output::{notice, print},
+    units::seconds_within,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,8 +37,8 @@ pub struct CheckArgs {
     #[arg(long)]
     allow_no_cluster: bool,
     /// Retry a failing check for up to this long.
-    #[arg(long, value_name = "SECONDS", default_value_t = 0,
-          value_parser = clap::value_parser!(u64).range(..=604_800))]
+    #[arg(long, value_name = "TIME", default_value_t = 0,
+          value_parser = seconds_within::<u64>(0..=604_800))]
     wait: u64,
     #[command(flatten)]
     admin: AdminArgs,
@@ -99,19 +100,22 @@ fn check_once(args: &CheckArgs, clients: &[Client]) -> Result<(), Failure> {
 /// One client for each address of the host, since a headless Service also lists dead and empty pods. An HTTPS URL is
 /// used as it is, because the certificate must match its name.
 fn connect_to_all(admin: &AdminArgs) -> Result<Vec<Client>, Failure> {
-    let host = admin.addr.strip_prefix("http://").unwrap_or(&admin.addr);
-    let resolved = host.trim_end_matches('/').to_socket_addrs();
-    let mut addresses: Vec<String> = resolved
-        .into_iter()
-        .flatten()
-        .map(|it| it.to_string())
-        .collect();
-    if addresses.len() <= 1 {
-        addresses = vec![admin.addr.clone()];
-    }
-    addresses
-        .iter()
-        .map(|address| Client::with_read_timeout(address, &admin.credentials, Some(READ_TIMEOUT)))
+    let resolve = |address: &str| {
+        let host = address.strip_prefix("http://").unwrap_or(address);
+        let resolved = host.trim_end_matches('/').to_socket_addrs();
+        let resolved: Vec<String> = resolved
+            .into_iter()
+            .flatten()
+            .map(|it| it.to_string())
+            .collect();
+        match resolved.len() {
+            0 | 1 => vec![address.to_owned()],
+            _ => resolved,
+        }
+    };
+    addresses(&admin.addr)
+        .flat_map(resolve)
+        .map(|address| Client::with_read_timeout(&address, &admin.credentials, Some(READ_TIMEOUT)))
         .collect()
 }
 

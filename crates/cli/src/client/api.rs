@@ -12,7 +12,10 @@ use trellis_api::{
 use trellis_types::TubeName;
 use ureq::http::HeaderValue;
 
-use super::{error::ClientError, transport::{Client, Port}};
+use super::{
+    error::ClientError,
+    transport::{Client, Port},
+};
 use crate::{
     exit::{Exit, Failure},
     output::{print, unreachable_groups},

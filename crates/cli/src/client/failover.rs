@@ -40,7 +40,9 @@ impl Nodes {
     /// Only the first thread that sees a node fail advances; if all did, they could cycle back to that node.
     fn advance(&self, failed: usize) {
         let next = (failed + 1) % self.urls.len();
-        let advanced = self.current.compare_exchange(failed, next, Relaxed, Relaxed);
+        let advanced = self
+            .current
+            .compare_exchange(failed, next, Relaxed, Relaxed);
         if advanced.is_ok() {
             self.is_responding.store(false, Relaxed);
         }

@@ -119,7 +119,8 @@ impl Client {
         let response = match raw.method {
             Method::GET if read_timeout.is_some() => {
                 let request = self.agent.configure_request(request.body(())?);
-                self.agent.run(request.timeout_per_read(read_timeout).build())
+                self.agent
+                    .run(request.timeout_per_read(read_timeout).build())
             }
             Method::GET | Method::DELETE => self.agent.run(request.body(())?),
             _ => {
@@ -171,8 +172,7 @@ impl NoResponse {
     pub(super) fn new(url: &str, port: Port, error: ureq::Error) -> Self {
         let is_unsent = matches!(
             error,
-            ureq::Error::HostNotFound
-                | ureq::Error::Timeout(Timeout::Resolve | Timeout::Connect)
+            ureq::Error::HostNotFound | ureq::Error::Timeout(Timeout::Resolve | Timeout::Connect)
         );
         let text = error.to_string();
         let error = error.into_io();

@@ -73,7 +73,9 @@ fn normalize(args: &mut CreateArgs) -> Result<(), Failure> {
 
 /// The same schedule gets the same name, so that repeating the command creates no duplicate.
 fn derive_name(args: &CreateArgs) -> String {
-    let identity = json!([args.cron, args.zone, args.at, args.queue, args.url, args.body]);
+    let identity = json!([
+        args.cron, args.zone, args.at, args.queue, args.url, args.body
+    ]);
     let [a, b, c, d, ..] = trellis_tls::sha256(identity.to_string().as_bytes());
     format!("schedule-{:08x}", u32::from_be_bytes([a, b, c, d]))
 }
@@ -159,13 +161,18 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
         }
     }
     if common.json {
-        let all = serde_json::to_string_pretty(&Page { schedules, next: None });
+        let all = serde_json::to_string_pretty(&Page {
+            schedules,
+            next: None,
+        });
         print(&format!("{}\n", all.map_err(invalid_response)?));
         return Ok(());
     }
     let mut rows = vec![["schedule", "when", "queue", "next", "last"].map(str::to_owned)];
     for schedule in schedules {
-        rows.push(row(serde_json::from_str(schedule.get()).map_err(invalid_response)?));
+        rows.push(row(
+            serde_json::from_str(schedule.get()).map_err(invalid_response)?
+        ));
     }
     print(&aligned(&rows));
     Ok(())

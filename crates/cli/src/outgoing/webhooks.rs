@@ -40,7 +40,9 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
                 concurrency,
                 secret,
                 outage_grace_s: outage_grace,
-                headers: (no_headers || !headers.is_empty()).then(|| parse_headers(&headers)).transpose()?,
+                headers: (no_headers || !headers.is_empty())
+                    .then(|| parse_headers(&headers))
+                    .transpose()?,
                 id_prefix,
             };
             let response = common
@@ -88,10 +90,16 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
 fn parse_headers(arguments: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let mut headers = BTreeMap::new();
     for argument in arguments {
-        let invalid = |reason: &str| Failure::new(Exit::Usage, format!("invalid --header: {reason}"));
-        let (name, value) = argument.split_once(':').ok_or_else(|| invalid("expected NAME:VALUE"))?;
+        let invalid =
+            |reason: &str| Failure::new(Exit::Usage, format!("invalid --header: {reason}"));
+        let (name, value) = argument
+            .split_once(':')
+            .ok_or_else(|| invalid("expected NAME:VALUE"))?;
         let name = name.trim().to_ascii_lowercase();
-        if headers.insert(name.clone(), value.trim().to_owned()).is_some() {
+        if headers
+            .insert(name.clone(), value.trim().to_owned())
+            .is_some()
+        {
             return Err(invalid(&format!("{name:?} is given twice")));
         }
     }
@@ -103,7 +111,8 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
     // Untyped, so that `--json` keeps the fields of later releases.
     let mut webhooks = Vec::new();
     for queue in all_queues(&client, "")?.into_iter().filter(|it| it.managed) {
-        let mut shown: Value = match client.call(&ShowQueue::request(queue_name(&queue.name)?, ())) {
+        let mut shown: Value = match client.call(&ShowQueue::request(queue_name(&queue.name)?, ()))
+        {
             Err(error) if error.is(Code::QueueNotFound) => continue,
             result => result?.parse_as()?,
         };
@@ -124,7 +133,12 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
             0 => problem(&consumer).unwrap_or_else(|| "ok".to_owned()),
             _ => "paused".to_owned(),
         };
-        rows.push([queue.name, one_line(&consumer.url), queue.ready.to_string(), state]);
+        rows.push([
+            queue.name,
+            one_line(&consumer.url),
+            queue.ready.to_string(),
+            state,
+        ]);
     }
     print(&aligned(&rows));
     Ok(())

@@ -5,5 +5,5 @@ pub(crate) mod table;
 mod text;
 
 pub use table::aligned;
-pub(crate) use text::{duration, notice, one_line, unreachable_groups};
-pub use text::{message_count, print, value_text};
+pub(crate) use text::{duration, one_line, unreachable_groups};
+pub use text::{message_count, notice, print, value_text};

@@ -28,7 +28,7 @@ pub fn value_text(value: &Value) -> String {
 }
 
 /// Writes a line to standard error. Unlike `eprintln!`, it does not panic on a closed pipe.
-pub(crate) fn notice(text: &str) {
+pub fn notice(text: &str) {
     let _ = io::stderr().write_all(format!("trellis: {text}\n").as_bytes());
 }
 

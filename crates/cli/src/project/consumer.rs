@@ -24,7 +24,11 @@ const CONSUMER_KEYS: [&str; 5] = ["kind", "url", "outage_grace_s", "headers", "i
 /// Validates the table of `queue`. Values get the form in which the API returns them, so that they can be compared.
 pub(super) fn normalize(queue: &str, entry: &mut Entry) -> Result<(), Failure> {
     let settings = setting_names();
-    let known: Vec<_> = ["queue"].into_iter().chain(CONSUMER_KEYS).chain(settings.iter().map(String::as_str)).collect();
+    let known: Vec<_> = ["queue"]
+        .into_iter()
+        .chain(CONSUMER_KEYS)
+        .chain(settings.iter().map(String::as_str))
+        .collect();
     translate_wrangler_keys(entry)?;
     for name in &known {
         if let Some(alias) = name.strip_suffix("_s") {
@@ -36,11 +40,16 @@ pub(super) fn normalize(queue: &str, entry: &mut Entry) -> Result<(), Failure> {
     let mut consumer = Map::new();
     for (key, value) in std::mem::take(fields) {
         if !CONSUMER_KEYS.contains(&key.as_str()) {
-            let value = setting(&key, value).map_err(|detail| ClientError::from(Problem::malformed(&key, detail)));
-            fields.insert(key, value.map_err(|error| origin.locate(&format!("queue {queue}"), error))?);
+            let value = setting(&key, value)
+                .map_err(|detail| ClientError::from(Problem::malformed(&key, detail)));
+            fields.insert(
+                key,
+                value.map_err(|error| origin.locate(&format!("queue {queue}"), error))?,
+            );
             continue;
         }
-        let value = consumer_field(&key, value).map_err(|reason| origin.invalid(&key, format!("{key}: {reason}")))?;
+        let value = consumer_field(&key, value)
+            .map_err(|reason| origin.invalid(&key, format!("{key}: {reason}")))?;
         consumer.insert(key, value);
     }
     if consumer.contains_key("url") {
@@ -59,7 +68,11 @@ pub(super) fn normalize(queue: &str, entry: &mut Entry) -> Result<(), Failure> {
 fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
     const TIMEOUT: &str = "visibility_timeout_ms";
     if let Some(value) = entry.fields.get_mut(TIMEOUT) {
-        let invalid = || entry.origin.invalid(TIMEOUT, format!("{TIMEOUT} must be a positive integer"));
+        let invalid = || {
+            entry
+                .origin
+                .invalid(TIMEOUT, format!("{TIMEOUT} must be a positive integer"))
+        };
         *value = value.as_u64().ok_or_else(invalid)?.div_ceil(1_000).into();
         entry.rename(TIMEOUT, "processing_timeout_s")?;
     }
@@ -71,7 +84,11 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
             entry.fields.insert("type".to_owned(), "pull".into());
             entry.rename("type", "kind")?;
         }
-        Some(_) => return Err(entry.origin.invalid("type", "type must be \"worker\" or \"http_pull\"")),
+        Some(_) => {
+            return Err(entry
+                .origin
+                .invalid("type", "type must be \"worker\" or \"http_pull\""));
+        }
     }
     Ok(())
 }
@@ -83,7 +100,10 @@ fn consumer_field(key: &str, value: Value) -> Result<Value, String> {
         ("outage_grace_s", value) => units::seconds(&value.to_string()).map(Value::from),
         ("headers", Value::Object(headers)) if headers.values().all(Value::is_string) => {
             let count = headers.len();
-            let headers: Map<_, _> = headers.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+            let headers: Map<_, _> = headers
+                .into_iter()
+                .map(|(name, value)| (name.to_ascii_lowercase(), value))
+                .collect();
             match headers.len() == count {
                 true => Ok(headers.into()),
                 false => Err("a name is given twice".to_owned()),
@@ -104,13 +124,19 @@ fn setting(key: &str, value: Value) -> Result<Value, String> {
         Value::String(text) if key == "max_bytes" => units::bytes(&text).map_err(named)?.into(),
         Value::String(text) if key == "rate" => json!(units::rate(&text).map_err(named)?),
         Value::Object(mut parts) => {
-            parts.values_mut().filter(|part| **part == UNLIMITED).for_each(|part| *part = Value::Null);
+            parts
+                .values_mut()
+                .filter(|part| **part == UNLIMITED)
+                .for_each(|part| *part = Value::Null);
             parts.into()
         }
         value => value,
     };
-    let changes: ChangedSettings = serde_json::from_value(json!({ key: value })).map_err(|error| named(error.to_string()))?;
-    let policy = changes.apply(&Default::default()).map_err(|problem| problem.detail().to_owned())?;
+    let changes: ChangedSettings =
+        serde_json::from_value(json!({ key: value })).map_err(|error| named(error.to_string()))?;
+    let policy = changes
+        .apply(&Default::default())
+        .map_err(|problem| problem.detail().to_owned())?;
     Ok(match key {
         // A rate is replaced as a whole, so its defaults are part of the desired state.
         "rate" => json!(Settings::from(&policy).rate),

@@ -37,7 +37,10 @@ const LOCAL_ONLY: &str = "it is an option of `wrangler dev`";
 /// Keys of wrangler.toml that have no equivalent among a queue's settings.
 const PRODUCER_IGNORED: &[(&str, &str)] = &[
     ("binding", "programs refer to queues by name"),
-    ("delivery_delay", "a queue has no default delay; set delay_s when sending"),
+    (
+        "delivery_delay",
+        "a queue has no default delay; set delay_s when sending",
+    ),
     ("remote", LOCAL_ONLY),
     ("experimental_remote", LOCAL_ONLY),
 ];
@@ -45,14 +48,23 @@ const CONSUMER_IGNORED: &[(&str, &str)] = &[
     ("max_batch_size", BATCHES),
     ("max_batch_timeout", BATCHES),
     ("max_batch_wait_ms", BATCHES),
-    ("max_concurrency", "it counts batches; use concurrency to limit the messages in flight"),
+    (
+        "max_concurrency",
+        "it counts batches; use concurrency to limit the messages in flight",
+    ),
 ];
 
-const SCHEDULE_KEYS: &[&str] = &["name", "cron", "zone", "at", "queue", "url", "body", "priority", "missed", "paused"];
+const SCHEDULE_KEYS: &[&str] = &[
+    "name", "cron", "zone", "at", "queue", "url", "body", "priority", "missed", "paused",
+];
 
 impl Project {
     /// Parses a file, or its table `[env.NAME]`, and validates all that can be checked without a cluster.
-    pub(super) fn read(path: &str, bytes: &[u8], environment: Option<&str>) -> Result<Self, Failure> {
+    pub(super) fn read(
+        path: &str,
+        bytes: &[u8],
+        environment: Option<&str>,
+    ) -> Result<Self, Failure> {
         let invalid = |reason: String| Failure::new(Exit::Usage, format!("{path}: {reason}"));
         let text = decode(bytes).map_err(invalid)?;
         let source = Source::new(path, &text);
@@ -61,14 +73,19 @@ impl Project {
         let table = match environment {
             Some(name) => {
                 let found = root.get("env").and_then(|all| all.get_ref().get(name));
-                source.table(name, found.ok_or_else(|| invalid(format!("there is no [env.{name}]")))?)?
+                source.table(
+                    name,
+                    found.ok_or_else(|| invalid(format!("there is no [env.{name}]")))?,
+                )?
             }
             None => &root,
         };
         let mut project = Self::default();
         project.read_sections(&source, table)?;
         if project.queues.is_empty() && project.schedules.is_empty() {
-            project.warnings.push(format!("{path}: no queues or schedules are declared"));
+            project
+                .warnings
+                .push(format!("{path}: no queues or schedules are declared"));
         }
         Ok(project)
     }
@@ -83,10 +100,16 @@ impl Project {
                     for (key, value) in source.table(name, value)? {
                         let (producer, name): (_, &str) = ("queues.producers", key.get_ref());
                         match name {
-                            "producers" => producers.push((producer, "queue", source.entries(producer, value)?)),
+                            "producers" => producers.push((
+                                producer,
+                                "queue",
+                                source.entries(producer, value)?,
+                            )),
                             "consumers" => consumers = source.entries("queues.consumers", value)?,
                             _ => {
-                                let reason = format!("unknown key {name:?} in [queues]; expected producers or consumers");
+                                let reason = format!(
+                                    "unknown key {name:?} in [queues]; expected producers or consumers"
+                                );
                                 return Err(source.invalid(key.span().start, reason));
                             }
                         }
@@ -128,7 +151,9 @@ impl Project {
             "producer" => "queues.producers",
             _ => return,
         };
-        self.warnings.push(format!("{place}: {name} is ignored; did you mean [[{intended}]]?"));
+        self.warnings.push(format!(
+            "{place}: {name} is ignored; did you mean [[{intended}]]?"
+        ));
     }
 
     fn ignore_keys(&mut self, entry: &mut Entry, keys: &[(&str, &'static str)]) {
@@ -142,7 +167,9 @@ impl Project {
     fn add_consumer(&mut self, mut entry: Entry) -> Result<(), Failure> {
         let name = take_queue_name(&mut entry, "queue")?;
         if self.queues.contains_key(&name) {
-            return Err(entry.origin.invalid("queue", format!("the queue {name:?} has two consumers")));
+            return Err(entry
+                .origin
+                .invalid("queue", format!("the queue {name:?} has two consumers")));
         }
         self.ignore_keys(&mut entry, CONSUMER_IGNORED);
         consumer::normalize(&name, &mut entry)?;
@@ -159,8 +186,11 @@ impl Project {
             return Err(origin.invalid("name", format!("duplicate schedule {name:?}")));
         }
         for (key, value) in &entry.fields {
-            parse_body::<NewSchedule>(&json!({ key: value }).to_string())
-                .map_err(|error| error.failure.context(format!("{}: schedule {name}: {key}", origin.place(key))))?;
+            parse_body::<NewSchedule>(&json!({ key: value }).to_string()).map_err(|error| {
+                error
+                    .failure
+                    .context(format!("{}: schedule {name}: {key}", origin.place(key)))
+            })?;
         }
         self.schedules.insert(name, entry);
         Ok(())
@@ -185,7 +215,11 @@ impl Project {
 
 fn take_queue_name(entry: &mut Entry, key: &str) -> Result<String, Failure> {
     let name = entry.take_name(key)?;
-    parse_queue(key, &name).map_err(|problem| entry.origin.invalid(key, format!("{key} {name:?}: {}", problem.detail())))?;
+    parse_queue(key, &name).map_err(|problem| {
+        entry
+            .origin
+            .invalid(key, format!("{key} {name:?}: {}", problem.detail()))
+    })?;
     Ok(name)
 }
 
@@ -225,15 +259,21 @@ body = { kind = "daily" }
     }
 
     fn fields(entries: &BTreeMap<String, Entry>) -> Value {
-        let entries = entries.iter().map(|(name, entry)| (name.clone(), json!(entry.fields)));
+        let entries = entries
+            .iter()
+            .map(|(name, entry)| (name.clone(), json!(entry.fields)));
         Value::Object(entries.collect())
     }
 
     #[test]
     fn parses_both_producer_forms_and_reports_ignored_keys() {
         let project = read(TEXT).expect("a project");
-        let settings = json!({"max_retries": 5, "retention_s": null, "dead_letter_queue": "failed"});
-        assert_eq!(fields(&project.queues), json!({"emails": settings, "orders": {}}));
+        let settings =
+            json!({"max_retries": 5, "retention_s": null, "dead_letter_queue": "failed"});
+        assert_eq!(
+            fields(&project.queues),
+            json!({"emails": settings, "orders": {}})
+        );
         let report = json!({"at": "2027-01-04T09:00:00+01:00", "queue": "orders", "body": {"kind": "daily"}});
         assert_eq!(fields(&project.schedules), json!({ "report": report }));
         let ignored: Vec<_> = project.ignored.keys().collect();
@@ -249,7 +289,10 @@ body = { kind = "daily" }
             "retention_s": 604_800, "retry_delay_s": 90, "max_bytes": 1_024, "max_retries": 5,
             "rate": {"starts": 600, "per_s": 60, "burst": 2}, "per_key": {"concurrency": null},
         });
-        assert_eq!(fields(&read(text).expect("a project").queues)["q"], expected);
+        assert_eq!(
+            fields(&read(text).expect("a project").queues)["q"],
+            expected
+        );
     }
 
     #[test]
@@ -260,10 +303,20 @@ body = { kind = "daily" }
             retry_delay = 60\nmax_batch_timeout = 5\nmax_concurrency = 2\n\
             [[env.production.queues.consumers]]\nqueue = 'live'";
         let project = read(text).expect("a project");
-        let settings = json!({"consumer": {"kind": "pull"}, "processing_timeout_s": 5, "retry_delay_s": 60});
+        let settings =
+            json!({"consumer": {"kind": "pull"}, "processing_timeout_s": 5, "retry_delay_s": 60});
         assert_eq!(fields(&project.queues), json!({ "q": settings }));
         let ignored: Vec<_> = project.ignored.keys().collect();
-        assert_eq!(ignored, ["delivery_delay", "env", "max_batch_timeout", "max_concurrency", "triggers"]);
+        assert_eq!(
+            ignored,
+            [
+                "delivery_delay",
+                "env",
+                "max_batch_timeout",
+                "max_concurrency",
+                "triggers"
+            ]
+        );
         let environment = |name| Project::read("p.toml", text.as_bytes(), Some(name));
         let production = environment("production").expect("a project");
         assert_eq!(fields(&production.queues), json!({"live": {}}));
@@ -273,7 +326,10 @@ body = { kind = "daily" }
     #[test]
     fn a_misspelled_section_gets_a_warning() {
         let project = read("[[queue]]\nname = 'q'\n[[schedule]]\nname = 's'").expect("a project");
-        assert_eq!(project.warnings, ["p.toml: line 3: schedule is ignored; did you mean [[schedules]]?"]);
+        assert_eq!(
+            project.warnings,
+            ["p.toml: line 3: schedule is ignored; did you mean [[schedules]]?"]
+        );
     }
 
     #[test]

@@ -30,19 +30,35 @@ pub(super) fn plan(
     let (mut steps, mut warnings) = (Vec::new(), Vec::new());
     let order = dead_letter_order(client, &project.dead_letter_targets()).map_err(|error| {
         // The error starts with the queue whose chain is invalid.
-        let name = error.failure.message.split(':').next().unwrap_or_default().to_owned();
+        let name = error
+            .failure
+            .message
+            .split(':')
+            .next()
+            .unwrap_or_default()
+            .to_owned();
         locate(project, &name, error)
     })?;
     for name in order {
-        let (step, impact) = plan_queue(client, project, &name, dry_run).map_err(|error| locate(project, &name, error))?;
+        let (step, impact) = plan_queue(client, project, &name, dry_run)
+            .map_err(|error| locate(project, &name, error))?;
         warnings.extend(impact.and_then(|impact| impact.warning(&name)));
         steps.push(step);
     }
     Ok((steps, warnings))
 }
 
-fn plan_queue(client: &Client, project: &Project, name: &str, dry_run: bool) -> Result<(Step, Option<Impact>), ClientError> {
-    let desired = project.queues.get(name).map(|entry| entry.fields.clone()).unwrap_or_default();
+fn plan_queue(
+    client: &Client,
+    project: &Project,
+    name: &str,
+    dry_run: bool,
+) -> Result<(Step, Option<Impact>), ClientError> {
+    let desired = project
+        .queues
+        .get(name)
+        .map(|entry| entry.fields.clone())
+        .unwrap_or_default();
     let mut current = client.queue(name)?.map(file_form).unwrap_or_default();
     let mut step = Step::diff(name, desired.clone(), &current);
     if step.change == Change::None {
@@ -68,8 +84,14 @@ fn locate(project: &Project, name: &str, error: ClientError) -> Failure {
         return entry.origin.locate(&format!("queue {name}"), error);
     }
     let key = "dead_letter_queue";
-    match project.queues.values().find(|entry| entry.fields.get(key).is_some_and(|it| it == name)) {
-        Some(entry) => error.failure.context(format!("{}: {key} {name}", entry.origin.place(key))),
+    match project
+        .queues
+        .values()
+        .find(|entry| entry.fields.get(key).is_some_and(|it| it == name))
+    {
+        Some(entry) => error
+            .failure
+            .context(format!("{}: {key} {name}", entry.origin.place(key))),
         None => error.failure,
     }
 }
@@ -82,7 +104,13 @@ fn file_form(queue: Queue) -> Value {
         let mut shown = json!(consumer);
         if consumer.kind == ConsumerKind::Url {
             shown["id_prefix"] = consumer.id_prefix.unwrap_or_default().into();
-            shown["headers"] = Value::Object(consumer.headers.into_iter().map(|name| (name, Value::Null)).collect());
+            shown["headers"] = Value::Object(
+                consumer
+                    .headers
+                    .into_iter()
+                    .map(|name| (name, Value::Null))
+                    .collect(),
+            );
         }
         fields.insert(CONSUMER.to_owned(), shown);
     }
@@ -91,8 +119,15 @@ fn file_form(queue: Queue) -> Value {
 
 /// The file's values for the keys that the step changes.
 fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, ClientError> {
-    let mut settings = project.queues.get(&step.name).map(|entry| entry.fields.clone()).unwrap_or_default();
-    let concurrency = settings.get("concurrency").filter(|it| it.is_number()).cloned();
+    let mut settings = project
+        .queues
+        .get(&step.name)
+        .map(|entry| entry.fields.clone())
+        .unwrap_or_default();
+    let concurrency = settings
+        .get("concurrency")
+        .filter(|it| it.is_number())
+        .cloned();
     settings.retain(|key, _| step.settings.contains_key(key));
     let mut consumer = settings.remove(CONSUMER);
     // Otherwise, adding or removing a webhook could change the limit that the file declares.

@@ -13,7 +13,10 @@ use trellis_api::{
 };
 use trellis_types::SCHEDULE_QUEUE_PREFIX;
 
-use super::{source::Entry, step::{Change, Step}};
+use super::{
+    source::Entry,
+    step::{Change, Step},
+};
 use crate::{
     client::{Client, ClientError, invalid_response},
     exit::Failure,
@@ -42,7 +45,10 @@ fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json:
         ]);
         // Only cron schedules have a time zone, which the expression may specify itself.
         if let Some(zone) = &current.zone
-            && fields.get("cron").and_then(Value::as_str).is_some_and(|cron| !cron.contains("TZ="))
+            && fields
+                .get("cron")
+                .and_then(Value::as_str)
+                .is_some_and(|cron| !cron.contains("TZ="))
         {
             merged.insert("zone", to_raw_value(zone)?);
         }
@@ -74,13 +80,19 @@ pub(super) fn plan(
         Ok(response) => {
             let schedule = response.parse()?;
             for warning in &schedule.warnings {
-                notice(&format!("warning: {}: schedule {name}: {warning}", origin.place("cron")));
+                notice(&format!(
+                    "warning: {}: schedule {name}: {warning}",
+                    origin.place("cron")
+                ));
             }
             let normalized = to_value(schedule).map_err(invalid_response)?;
             for key in ["cron", "zone", "at", "queue", "priority"] {
                 if current.is_some() || desired.contains_key(key) {
                     desired.insert(key.to_owned(), normalized[key].clone());
                 }
+            }
+            if current.is_none() {
+                desired.retain(|_, value| !value.is_null());
             }
         }
         // The file may create the queue; `check_target` decides.
@@ -92,7 +104,10 @@ pub(super) fn plan(
             step.skipped = Some(reason);
             // A schedule that has had its run needs no attention.
             if current.is_none_or(|it| it.at.is_none() || it.paused || !it.next.is_empty()) {
-                notice(&format!("warning: {}: schedule {name} is not applied: {reason} (at)", origin.place("at")));
+                notice(&format!(
+                    "warning: {}: schedule {name} is not applied: {reason} (at)",
+                    origin.place("at")
+                ));
             }
             return Ok((step, request));
         }
@@ -100,7 +115,10 @@ pub(super) fn plan(
     }
     let own_queue = format!("{SCHEDULE_QUEUE_PREFIX}{name}");
     let url = match current.is_some() && request.body.url.is_some() {
-        true => client.queue(&own_queue)?.and_then(|queue| queue.consumer).map(|it| it.url),
+        true => client
+            .queue(&own_queue)?
+            .and_then(|queue| queue.consumer)
+            .map(|it| it.url),
         false => None,
     };
     let current = current.map(|schedule| Current { schedule, url });
@@ -135,7 +153,9 @@ fn check_target(
         && client.settings(queue)?.is_none()
     {
         let reason = format!("queue {queue} does not exist, and the file does not define it");
-        return Err(Problem::new(Code::QueueNotFound, reason).with_field("queue").into());
+        return Err(Problem::new(Code::QueueNotFound, reason)
+            .with_field("queue")
+            .into());
     }
     Ok(())
 }

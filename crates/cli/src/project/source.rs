@@ -38,22 +38,35 @@ pub(super) struct Entry {
 impl<'a> Source<'a> {
     pub(super) fn new(path: &'a str, text: &'a str) -> Self {
         let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
-        Self { path, text, line_ends }
+        Self {
+            path,
+            text,
+            line_ends,
+        }
     }
 
     pub(super) fn parse(&self) -> Result<DeTable<'a>, Failure> {
-        DeTable::parse(self.text).map(Spanned::into_inner).map_err(|error| {
-            let offset = error.span().map_or(0, |span| span.start);
-            let line = self.text.lines().nth(self.line(offset) - 1).unwrap_or_default();
-            let hint = if line.contains('\u{a0}') {
-                " (the line contains a no-break space)"
-            } else if line.contains(['“', '”', '„', '‘', '’']) {
-                " (the line contains typographic quotes)"
-            } else {
-                ""
-            };
-            self.invalid(offset, format!("{}{hint}", error.message().replace('\n', " ")))
-        })
+        DeTable::parse(self.text)
+            .map(Spanned::into_inner)
+            .map_err(|error| {
+                let offset = error.span().map_or(0, |span| span.start);
+                let line = self
+                    .text
+                    .lines()
+                    .nth(self.line(offset) - 1)
+                    .unwrap_or_default();
+                let hint = if line.contains('\u{a0}') {
+                    " (the line contains a no-break space)"
+                } else if line.contains(['“', '”', '„', '‘', '’']) {
+                    " (the line contains typographic quotes)"
+                } else {
+                    ""
+                };
+                self.invalid(
+                    offset,
+                    format!("{}{hint}", error.message().replace('\n', " ")),
+                )
+            })
     }
 
     fn line(&self, offset: usize) -> usize {
@@ -69,15 +82,26 @@ impl<'a> Source<'a> {
         Failure::new(Exit::Usage, format!("{}: {reason}", self.place(offset)))
     }
 
-    pub(super) fn table<'v, 'i>(&self, name: &str, value: &'v Spanned<DeValue<'i>>) -> Result<&'v DeTable<'i>, Failure> {
+    pub(super) fn table<'v, 'i>(
+        &self,
+        name: &str,
+        value: &'v Spanned<DeValue<'i>>,
+    ) -> Result<&'v DeTable<'i>, Failure> {
         let table = value.get_ref().as_table();
         table.ok_or_else(|| self.invalid(value.span().start, format!("{name} must be a table")))
     }
 
     /// The tables of `[[name]]`.
-    pub(super) fn entries(&self, name: &str, value: &Spanned<DeValue<'_>>) -> Result<Vec<Entry>, Failure> {
+    pub(super) fn entries(
+        &self,
+        name: &str,
+        value: &Spanned<DeValue<'_>>,
+    ) -> Result<Vec<Entry>, Failure> {
         let array = value.get_ref().as_array().ok_or_else(|| {
-            self.invalid(value.span().start, format!("{name} must be an array of tables: write [[{name}]]"))
+            self.invalid(
+                value.span().start,
+                format!("{name} must be an array of tables: write [[{name}]]"),
+            )
         })?;
         let entries = array.iter().map(|item| {
             let mut entry = Entry::default();
@@ -85,8 +109,9 @@ impl<'a> Source<'a> {
             entry.origin.line = self.line(item.span().start);
             for (key, value) in self.table(&format!("each item of {name}"), item)? {
                 let (offset, key) = (key.span().start, key.get_ref().to_string());
-                let value = json(value.get_ref())
-                    .ok_or_else(|| self.invalid(offset, format!("{key}: a number is out of range")))?;
+                let value = json(value.get_ref()).ok_or_else(|| {
+                    self.invalid(offset, format!("{key}: a number is out of range"))
+                })?;
                 entry.origin.keys.insert(key.clone(), self.line(offset));
                 entry.fields.insert(key, value);
             }
@@ -100,13 +125,22 @@ impl<'a> Source<'a> {
 fn json(value: &DeValue<'_>) -> Option<Value> {
     Some(match value {
         DeValue::String(text) => text.to_string().into(),
-        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).ok()?.into(),
+        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
+            .ok()?
+            .into(),
         DeValue::Float(number) => Number::from_f64(number.as_str().parse().ok()?)?.into(),
         DeValue::Boolean(value) => (*value).into(),
         DeValue::Datetime(time) => time.to_string().into(),
-        DeValue::Array(items) => Value::Array(items.iter().map(|item| json(item.get_ref())).collect::<Option<_>>()?),
+        DeValue::Array(items) => Value::Array(
+            items
+                .iter()
+                .map(|item| json(item.get_ref()))
+                .collect::<Option<_>>()?,
+        ),
         DeValue::Table(table) => {
-            let fields = table.iter().map(|(key, value)| Some((key.get_ref().to_string(), json(value.get_ref())?)));
+            let fields = table
+                .iter()
+                .map(|(key, value)| Some((key.get_ref().to_string(), json(value.get_ref())?)));
             Value::Object(fields.collect::<Option<_>>()?)
         }
     })
@@ -129,7 +163,9 @@ impl Origin {
             return error.failure;
         }
         let place = match error.field() {
-            Some(key) if !error.failure.message.contains(key) => format!("{}: {subject}: {key}", self.place(key)),
+            Some(key) if !error.failure.message.contains(key) => {
+                format!("{}: {subject}: {key}", self.place(key))
+            }
             key => format!("{}: {subject}", self.place(key.unwrap_or_default())),
         };
         error.failure.context(place)
@@ -141,7 +177,9 @@ impl Entry {
     pub(super) fn take_name(&mut self, key: &str) -> Result<String, Failure> {
         match self.fields.remove(key) {
             Some(Value::String(name)) if !name.is_empty() => Ok(name),
-            Some(_) => Err(self.origin.invalid(key, format!("{key} must be a string and not empty"))),
+            Some(_) => Err(self
+                .origin
+                .invalid(key, format!("{key} must be a string and not empty"))),
             None => Err(self.origin.invalid(key, format!("missing key `{key}`"))),
         }
     }
@@ -152,7 +190,9 @@ impl Entry {
             return Ok(());
         };
         if self.fields.insert(name.to_owned(), value).is_some() {
-            return Err(self.origin.invalid(alias, format!("{alias} and {name} are the same setting")));
+            return Err(self
+                .origin
+                .invalid(alias, format!("{alias} and {name} are the same setting")));
         }
         if let Some(line) = self.origin.keys.remove(alias) {
             self.origin.keys.insert(name.to_owned(), line);
@@ -161,10 +201,17 @@ impl Entry {
     }
 
     pub(super) fn check_keys(&self, section: &str, known: &[&str]) -> Result<(), Failure> {
-        match self.fields.keys().find(|key| !known.contains(&key.as_str())) {
+        match self
+            .fields
+            .keys()
+            .find(|key| !known.contains(&key.as_str()))
+        {
             Some(key) => Err(self.origin.invalid(
                 key,
-                format!("unknown key {key:?} in [[{section}]]; expected one of {}", known.join(", ")),
+                format!(
+                    "unknown key {key:?} in [[{section}]]; expected one of {}",
+                    known.join(", ")
+                ),
             )),
             None => Ok(()),
         }

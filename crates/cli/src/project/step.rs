@@ -45,7 +45,9 @@ pub(super) enum Change {
 fn differs(key: &str, desired: &Value, current: &Value) -> bool {
     match (key, desired) {
         // The omitted parts of these keep their values. Everything else is replaced as a whole.
-        ("per_key" | CONSUMER, Value::Object(parts)) => parts.iter().any(|(name, part)| *part != current[name]),
+        ("per_key" | CONSUMER, Value::Object(parts)) => {
+            parts.iter().any(|(name, part)| *part != current[name])
+        }
         _ => desired != current,
     }
 }
@@ -83,7 +85,9 @@ impl Step {
         let changes = self.settings.get_mut(CONSUMER).into_iter();
         for consumer in changes.flat_map(|change| [&mut change.before, &mut change.after]) {
             if let Some(Value::Object(headers)) = consumer.get_mut("headers") {
-                headers.values_mut().for_each(|value| *value = "(hidden)".into());
+                headers
+                    .values_mut()
+                    .for_each(|value| *value = "(hidden)".into());
             }
         }
     }

@@ -13,7 +13,10 @@ use trellis_api::{
 };
 use trellis_types::{TubeName, limits::ACTED_ON_MAX};
 
-use super::{args::{FilterArgs, SubsetArgs}, messages::table};
+use super::{
+    args::{FilterArgs, SubsetArgs},
+    messages::table,
+};
 use crate::{
     args::CommonArgs,
     client::{Client, ClientError, queue_name},
@@ -111,7 +114,10 @@ fn select(filter: &FilterArgs) -> Result<NewSelection, Failure> {
 /// The error of an action that takes several requests.
 fn stopped(error: ClientError, done: u64, total: u64) -> Failure {
     match done > 0 || error.is_uncertain() {
-        true => error.failure.context(format!("stopped after at least {done} of {}", message_count(total))),
+        true => error.failure.context(format!(
+            "stopped after at least {done} of {}",
+            message_count(total)
+        )),
         false => error.failure,
     }
 }
@@ -143,14 +149,21 @@ impl BulkAction<'_> {
         if confirm.dry_run {
             print(&match common.json {
                 true => format!("{}\n", json!({ "count": total })),
-                false => format!("would {} {} of {queue}{}\n", self.prefix, message_count(total), self.suffix),
+                false => format!(
+                    "would {} {} of {queue}{}\n",
+                    self.prefix,
+                    message_count(total),
+                    self.suffix
+                ),
             });
             return Ok(());
         }
         let mut done = 0;
         for ids in ids.chunks(ACTED_ON_MAX) {
             let request = ActOnMessages::request(name.clone(), self.body(Some(ids.to_vec()), None));
-            let progress = client.call(&request).map_err(|error| stopped(error, done, total))?;
+            let progress = client
+                .call(&request)
+                .map_err(|error| stopped(error, done, total))?;
             done += progress.parse()?.done;
         }
         self.report(done, total, common);
@@ -158,21 +171,35 @@ impl BulkAction<'_> {
     }
 
     /// The IDs of up to `limit` messages that the action applies to.
-    fn first_dead_letters(self, client: &Client, name: &TubeName, limit: usize) -> Result<Vec<String>, Failure> {
+    fn first_dead_letters(
+        self,
+        client: &Client,
+        name: &TubeName,
+        limit: usize,
+    ) -> Result<Vec<String>, Failure> {
         let states: &[_] = match self.verb {
             Verb::Retry => &[None],
-            _ => &[MessageState::Ready, MessageState::Delayed, MessageState::Dead].map(Some),
+            _ => &[
+                MessageState::Ready,
+                MessageState::Delayed,
+                MessageState::Dead,
+            ]
+            .map(Some),
         };
         let mut ids = Vec::new();
         for &state in states {
-            let mut query = MessageQuery { state, ..MessageQuery::default() };
+            let mut query = MessageQuery {
+                state,
+                ..MessageQuery::default()
+            };
             while ids.len() < limit {
                 let page = match state {
                     None => {
                         let request = ListDeadLetters::request(name.clone(), ());
                         client.call(&request.with_query(DeadLetterQuery(query.clone())))?
                     }
-                    Some(_) => client.call(&ListMessages::request(name.clone(), ()).with_query(query.clone()))?,
+                    Some(_) => client
+                        .call(&ListMessages::request(name.clone(), ()).with_query(query.clone()))?,
                 }
                 .parse()?;
                 let eligible = page.messages.into_iter().filter(|it| self.applies_to(it));

@@ -28,10 +28,26 @@ fn format_series(series: Series) -> String {
         })
     };
     let from = format!("{} from", duration(series.step_s));
-    let header = [&*from, "sent", "delivered", "done", "failed", "died", "expired"];
+    let header = [
+        &*from,
+        "sent",
+        "delivered",
+        "done",
+        "failed",
+        "died",
+        "expired",
+    ];
     let (mut rows, mut totals) = (vec![header.map(str::to_owned)], [0; 6]);
     for step in &series.steps {
-        let Counts { sent, delivered, done, failed, died, expired, .. } = step.counts;
+        let Counts {
+            sent,
+            delivered,
+            done,
+            failed,
+            died,
+            expired,
+            ..
+        } = step.counts;
         let counts = [sent, delivered, done, failed, died, expired];
         if counts != [0; 6] {
             rows.push(row(&step.at, counts));

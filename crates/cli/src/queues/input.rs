@@ -59,7 +59,9 @@ impl Input {
             // UTF-16 cannot be split at a line-feed byte.
             let is_whole =
                 self.is_file || matches!(self.pending[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
-            let left = self.wait.saturating_sub(started.map_or(Duration::ZERO, |at: Instant| at.elapsed()));
+            let left = self
+                .wait
+                .saturating_sub(started.map_or(Duration::ZERO, |at: Instant| at.elapsed()));
             if !is_whole && (left.is_zero() || self.pending.len() >= BLOCK_BYTES_MAX) {
                 break;
             }

@@ -43,7 +43,11 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             confirm,
             api,
         } => delete::delete(&queue, &confirm, &api),
-        QueuesCommand::Stats { queue, range, common } => match range {
+        QueuesCommand::Stats {
+            queue,
+            range,
+            common,
+        } => match range {
             Some(range) => history::show(&queue, range, &common),
             None => overview::stats(&queue, &common),
         },
@@ -88,9 +92,26 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             page,
             common,
         } => messages::dead_letters(&queue, &page, &common),
-        QueuesCommand::Redrive { queue, subset, confirm, common } => bulk::REDRIVE.apply_to_dead(&queue, &subset, &confirm, &common),
-        QueuesCommand::Retry { queue, subset, confirm, common } => bulk::RETRY.apply_to_dead(&queue, &subset, &confirm, &common),
-        QueuesCommand::Move { queue, target, ids, filter, confirm, common } => bulk::move_to(&queue, &target, &ids, &filter, &confirm, &common),
+        QueuesCommand::Redrive {
+            queue,
+            subset,
+            confirm,
+            common,
+        } => bulk::REDRIVE.apply_to_dead(&queue, &subset, &confirm, &common),
+        QueuesCommand::Retry {
+            queue,
+            subset,
+            confirm,
+            common,
+        } => bulk::RETRY.apply_to_dead(&queue, &subset, &confirm, &common),
+        QueuesCommand::Move {
+            queue,
+            target,
+            ids,
+            filter,
+            confirm,
+            common,
+        } => bulk::move_to(&queue, &target, &ids, &filter, &confirm, &common),
         QueuesCommand::Purge {
             queue,
             ids,

@@ -19,7 +19,10 @@ use trellis_types::{
     limits::{BATCH_OF_MESSAGES_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES_PER_COMMAND_MAX},
 };
 
-use super::{args::{SendArgs, parse_labels}, input::Input};
+use super::{
+    args::{SendArgs, parse_labels},
+    input::Input,
+};
 use crate::{
     client::{Client, ClientError, Response, queue_name},
     decode::decode,
@@ -164,7 +167,10 @@ impl<'a> Sender<'a> {
         while !input.has_ended {
             let unsent = |failure: Failure| match sent {
                 0 => failure.context("nothing was sent"),
-                _ => failure.context(format!("sent {}; nothing was sent from line {first} on", message_count(sent as u64))),
+                _ => failure.context(format!(
+                    "sent {}; nothing was sent from line {first} on",
+                    message_count(sent as u64)
+                )),
             };
             let block = input.next_block().map_err(invalid_input).map_err(unsent)?;
             // Ctrl-C also ends the producer, possibly in the middle of a line.
@@ -184,7 +190,12 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends a block in batches. An error accounts for every line, so that the user can send the rest.
-    fn lines(&mut self, bodies: &[Body<'_>], earlier: usize, stop: &AtomicBool) -> Result<(), Failure> {
+    fn lines(
+        &mut self,
+        bodies: &[Body<'_>],
+        earlier: usize,
+        stop: &AtomicBool,
+    ) -> Result<(), Failure> {
         let total = earlier + bodies.len();
         let mut rest = bodies;
         while let Some(first) = rest.first() {

@@ -1,12 +1,7 @@
 //! Reads an access file, and removes entries from it.
 
 use std::{
-    fmt::Display,
-    fs::File,
-    io::Read as _,
-    ops::Range,
-    os::unix::fs::FileExt as _,
-    path::Path,
+    fmt::Display, fs::File, io::Read as _, ops::Range, os::unix::fs::FileExt as _, path::Path,
 };
 
 use rustix::fs::{FlockOperation, flock};
@@ -41,17 +36,25 @@ impl<'a> TokenFile<'a> {
         let mut file = opened.map_err(|error| failure(path, Exit::System, error))?;
         if is_writable {
             // Without the lock, one of two concurrent revocations would be undone.
-            flock(&file, FlockOperation::LockExclusive).map_err(|error| failure(path, Exit::System, error))?;
+            flock(&file, FlockOperation::LockExclusive)
+                .map_err(|error| failure(path, Exit::System, error))?;
         }
         let mut text = String::new();
-        file.read_to_string(&mut text).map_err(|error| failure(path, Exit::System, error))?;
+        file.read_to_string(&mut text)
+            .map_err(|error| failure(path, Exit::System, error))?;
         let entries = parse(&text).map_err(|reason| failure(path, Exit::Usage, reason))?;
-        Ok(Self { path, file, text, entries })
+        Ok(Self {
+            path,
+            file,
+            text,
+            entries,
+        })
     }
 
     /// Rewrites the file in place, which keeps its owner and mode and reaches containers that mount it.
     pub(super) fn remove(self, id: &str) -> Result<(), Failure> {
-        let text = without(&self.text, &self.entries, id).map_err(|reason| failure(self.path, Exit::Failed, reason))?;
+        let text = without(&self.text, &self.entries, id)
+            .map_err(|reason| failure(self.path, Exit::Failed, reason))?;
         // Padded at first, so that the file is valid even if it is read before the truncation.
         let padded = text.clone() + &"\n".repeat(self.text.len() - text.len());
         self.file
@@ -68,7 +71,10 @@ fn failure(path: &Path, exit: Exit, reason: impl Display) -> Failure {
 
 fn parse(text: &str) -> Result<Vec<Entry>, String> {
     let root = DeTable::parse(text).map_err(|error| error.message().to_owned())?;
-    let tables = root.get_ref().get("token").and_then(|it| it.get_ref().as_array());
+    let tables = root
+        .get_ref()
+        .get("token")
+        .and_then(|it| it.get_ref().as_array());
     let entries = tables.into_iter().flat_map(|it| it.iter()).map(|table| {
         let fields = table.get_ref().as_table()?;
         let field = |name: &str| fields.get(name).map(|value| value.get_ref());
@@ -78,12 +84,18 @@ fn parse(text: &str) -> Result<Vec<Entry>, String> {
         Some(Entry {
             id: string(field("id")?)?,
             name: string(field("name")?)?,
-            rights: rights.map(|right| string(right.get_ref())).collect::<Option<_>>()?,
-            until: field("until").and_then(DeValue::as_datetime).map(ToString::to_string),
+            rights: rights
+                .map(|right| string(right.get_ref()))
+                .collect::<Option<_>>()?,
+            until: field("until")
+                .and_then(DeValue::as_datetime)
+                .map(ToString::to_string),
             span: table.span().start..end,
         })
     });
-    entries.collect::<Option<_>>().ok_or_else(|| "each [[token]] needs an id, a name and rights".to_owned())
+    entries
+        .collect::<Option<_>>()
+        .ok_or_else(|| "each [[token]] needs an id, a name and rights".to_owned())
 }
 
 /// The text without an entry. Other entries and comments stay as they are.
@@ -97,7 +109,9 @@ fn without(text: &str, entries: &[Entry], id: &str) -> Result<String, String> {
     let left = entries.iter().filter(|entry| entry.id != id).count();
     match parse(&text) {
         Ok(parsed) if parsed.len() == left => Ok(text),
-        _ => Err("the token is not in a [[token]] table of its own; remove it with an editor".to_owned()),
+        _ => Err(
+            "the token is not in a [[token]] table of its own; remove it with an editor".to_owned(),
+        ),
     }
 }
 
@@ -107,11 +121,21 @@ mod tests {
 
     #[test]
     fn removing_an_entry_keeps_the_others_and_their_comments() {
-        let entry = |id| format!("[[token]]\r\nid = '{id}'\r\nname = 'ü'\r\nrights = [\r\n'read',\r\n]\r\n\r\n");
-        let text = format!("\u{feff}# staff\r\n{}{}# last\r\n{}", entry("a"), entry("b"), entry("c"));
+        let entry = |id| {
+            format!("[[token]]\r\nid = '{id}'\r\nname = 'ü'\r\nrights = [\r\n'read',\r\n]\r\n\r\n")
+        };
+        let text = format!(
+            "\u{feff}# staff\r\n{}{}# last\r\n{}",
+            entry("a"),
+            entry("b"),
+            entry("c")
+        );
         let entries = parse(&text).expect("a valid file");
         for id in ["a", "b", "c"] {
-            assert_eq!(without(&text, &entries, id), Ok(text.replace(&entry(id), "")));
+            assert_eq!(
+                without(&text, &entries, id),
+                Ok(text.replace(&entry(id), ""))
+            );
         }
         let inline = "token = [{ id = 'a', name = 'a', rights = [] }]";
         assert!(without(inline, &parse(inline).expect("a valid file"), "a").is_err());

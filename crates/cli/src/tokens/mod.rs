@@ -21,7 +21,9 @@ use file::TokenFile;
 /// Creates a token that the cluster stores.
 pub fn create(token: NewToken, common: &CommonArgs) -> Result<(), Failure> {
     let response = common.connect()?.call(&CreateToken::request((), token))?;
-    notice("the cluster stores this token, which is valid for the HTTP API; the admin port needs one from --file");
+    notice(
+        "the cluster stores this token, which is valid for the HTTP API; the admin port needs one from --file",
+    );
     common.print(&response, |created| format!("{}\n", created.token))
 }
 
@@ -39,7 +41,11 @@ pub fn list(file: Option<&Path>, common: &CommonArgs) -> Result<(), Failure> {
     let entries = TokenFile::open(path, false)?.entries;
     print(&match common.json {
         true => format!("{}\n", json!({ "tokens": entries })),
-        false => table(entries.iter().map(|it| row(&it.id, &it.name, &it.rights, it.until.clone()))),
+        false => table(
+            entries
+                .iter()
+                .map(|it| row(&it.id, &it.name, &it.rights, it.until.clone())),
+        ),
     });
     Ok(())
 }
@@ -77,13 +83,22 @@ fn find(wanted: &str, tokens: Vec<(&str, &str)>, place: &str) -> Result<String, 
     let reason = match &named.map(|(id, _)| id).collect::<Vec<_>>()[..] {
         [id] => return Ok((*id).to_owned()),
         [] => format!("no token in {place} has this ID or name"),
-        ids => format!("several tokens have this name; specify one ID: {}", ids.join(", ")),
+        ids => format!(
+            "several tokens have this name; specify one ID: {}",
+            ids.join(", ")
+        ),
     };
     Err(Failure::new(Exit::Failed, reason))
 }
 
 fn row(id: &str, name: &str, rights: &[String], expiry: Option<String>) -> [String; 4] {
-    [id, name, &rights.join(","), expiry.as_deref().unwrap_or("never")].map(one_line)
+    [
+        id,
+        name,
+        &rights.join(","),
+        expiry.as_deref().unwrap_or("never"),
+    ]
+    .map(one_line)
 }
 
 fn table(rows: impl Iterator<Item = [String; 4]>) -> String {

@@ -154,7 +154,8 @@ impl Worker {
         request.query.encoding = Encoding::Base64;
         // With an idempotency key, a retry on any node returns the same message.
         let key = format!("worker-{:032x}", rand::random::<u128>());
-        let call = |key| call_with_retries(&self.cluster, &request, key, || self.shutdown.is_draining());
+        let call =
+            |key| call_with_retries(&self.cluster, &request, key, || self.shutdown.is_draining());
         let response = match call(Some(&key)) {
             // A full cluster cannot store keys, and only workers free memory. If this response is lost, the message
             // waits until its lease expires.

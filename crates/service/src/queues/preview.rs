@@ -4,6 +4,7 @@
 //! the change.
 
 use trellis_api::{Problem, Request, queues::Preview, routes};
+use trellis_push::Notes;
 use trellis_types::Seconds;
 
 use super::{consumer, settings::check_dead_letter_queue};
@@ -27,12 +28,20 @@ pub(crate) async fn preview(
     let before = before.unwrap_or_default();
     let policy = change.settings.apply(&before)?;
     check_dead_letter_queue(cx.local, cx.caller, &name, managed.as_ref(), &policy)?;
+    let mut same_headers = false;
     if let Some(consumer) = &change.consumer {
-        consumer::validate(cx.local, &name, consumer).await?;
+        let (_, headers) = consumer::validate(cx.local, &name, consumer).await?;
+        let current = managed
+            .as_ref()
+            .and_then(|it| Notes::read(&it.notes).consumer);
+        same_headers = current.is_some_and(|it| Some(it.headers) == headers);
     }
     let is_shorter = |new: &Seconds| before.retention.is_none_or(|old| new.0 < old.0);
     let Some(retention) = policy.retention.filter(is_shorter) else {
-        return Ok(Preview::default());
+        return Ok(Preview {
+            same_headers,
+            ..Preview::default()
+        });
     };
     let counted = cx.local.read_linearizable(move |replica| {
         let expiring = |at| replica.machine.expiring(&name, retention, at);
@@ -40,6 +49,7 @@ pub(crate) async fn preview(
         Preview {
             discards,
             discards_soon: expiring(replica.now.after(SOON)).saturating_sub(discards),
+            same_headers,
         }
     });
     counted.await

@@ -57,7 +57,7 @@ pub(crate) fn command() -> Command {
     }
     let _ = write!(
         template,
-        "\n{header}Options:{header:#}\n{{options}}\n\nRun `trellis COMMAND --help` for options and examples."
+        "\n{header}Options:{header:#}\n{{options}}\n\nRun `trellis help COMMAND` for options and examples."
     );
     command.help_template(template)
 }

@@ -1,7 +1,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use trellis_cli::{client::Credentials, confirm::ConfirmArgs};
+use trellis_cli::{client::Credentials, confirm::ConfirmArgs, units::seconds_within};
 use trellis_types::TubeName;
 
 /// Arguments of `trellis import`.
@@ -10,6 +10,7 @@ use trellis_types::TubeName;
 pub(crate) struct ImportArgs {
     /// Move jobs from a running beanstalkd or Trellis node. Each job is deleted from the source once the target has it.
     /// Producers and workers can keep running.
+    /// Write tls:HOST:PORT for a TLS port, and separate several nodes of one cluster with commas.
     #[arg(long, value_name = "HOST:PORT", group = "source")]
     pub from: Option<String>,
     /// Copy jobs from the binlog directory (-b) of a stopped beanstalkd. The directory is not modified.
@@ -22,6 +23,7 @@ pub(crate) struct ImportArgs {
     #[arg(long, requires = "backup")]
     pub salvage: bool,
     /// Target: any Trellis node, or a running beanstalkd.
+    /// Write tls:HOST:PORT for a TLS port, and separate several nodes of one cluster with commas.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:11300")]
     pub to: String,
     /// The HTTP API of the cluster at --to, through which managed queues are restored. Default: TRELLIS_API, or the port
@@ -45,8 +47,8 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "FILE")]
     pub progress: Option<PathBuf>,
     /// With --from: how long to wait for reserved jobs when no others are left.
-    #[arg(long, value_name = "SECONDS", default_value_t = 600,
-          value_parser = clap::value_parser!(u64).range(0..=604_800))]
+    #[arg(long, value_name = "TIME", default_value_t = 600,
+          value_parser = seconds_within::<u64>(0..=604_800))]
     pub wait: u64,
     #[command(flatten)]
     pub confirm: ConfirmArgs,

@@ -17,7 +17,7 @@ use super::Cli;
 /// Commands that only read.
 const READ_ONLY: &str = "status, top, health, completions, config check, config show, queues list, queues stats, \
     queues messages, queues dead-letters, schedules list, outgoing show, tubes list, tubes jobs, member list, \
-    group list, backup info, backup list, backup verify, upgrade check";
+    group list, backup info, backup list, backup verify, upgrade check, webhooks list, token list";
 
 /// Commands that start or reconfigure nodes, or that a healthy node never refuses.
 const EXEMPT: &str = "serve, local, idle, restore, recover, rebuild, drain, scale, snapshot, upgrade finish, member add, \
@@ -34,6 +34,7 @@ const CHANGES: &[&str] = &[
     "queues redrive dead",
     "queues retry work",
     "queues purge work",
+    "queues move work --to de",
     "tubes clear work",
     "apply --file good.toml",
     "schedules create fresh --cron @yearly --queue work",
@@ -73,6 +74,8 @@ const REFUSALS: &[(&str, &str)] = &[
     ("queues redrive dead msg_1 nonsense", "nonsense"),
     ("queues retry work msg_1 nonsense", "nonsense"),
     ("queues purge work msg_1 nonsense", "nonsense"),
+    ("queues move work --to missing --yes", "queue_not_found"),
+    ("token revoke missing", "no token"),
     ("queues purge work --label nonsense", "nonsense"),
     ("tubes clear work --label nonsense", "nonsense"),
     ("tubes place work --group 7", "group"),
@@ -192,7 +195,7 @@ impl Scene {
         );
         for (name, last) in [
             ("good", format!("{schedule} '@yearly'\nqueue = 'a'")),
-            ("setting", format!("{queue} 'work'\nretention_s = '7d'")),
+            ("setting", format!("{queue} 'work'\nretention_s = 'soon'")),
             (
                 "loop",
                 format!("{queue} 'dead'\ndead_letter_queue = 'work'"),

@@ -9,6 +9,7 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{
     carrier::{Carrier, Stop},
+    endpoint::Endpoint,
     job::{Job, Twin},
     notes::Notes,
     report::{jobs, would_move},
@@ -30,8 +31,9 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// it would be ready if this process died. If somebody was quicker with the old job its copy is deleted again.
 pub(super) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     let unreachable = |lost: Lost| Failure::new(Exit::Unreachable, lost.to_string());
+    let from = Endpoint::new(from, args);
     let mut source = Source::connect(from).map_err(unreachable)?;
-    let mut target = Target::connect(&args.to).map_err(unreachable)?;
+    let mut target = Target::connect(Endpoint::new(&args.to, args)).map_err(unreachable)?;
     if are_one_queue(&mut source, &mut target).map_err(unreachable)? {
         let why = format!("{from} and {} are the same server or cluster", args.to);
         return Err(Failure::new(Exit::Usage, why));
@@ -69,7 +71,7 @@ fn are_one_queue(source: &mut Source, target: &mut Target) -> Result<bool, Lost>
 
 struct Import<'a> {
     args: &'a ImportArgs,
-    from: &'a str,
+    from: Endpoint<'a>,
     carrier: Carrier,
     /// Tubes that were paused in the new place, too: once, so that whoever ends that pause has the last word.
     paused: BTreeSet<TubeName>,
@@ -85,7 +87,7 @@ impl Import<'_> {
             };
             // What is reserved there is ready again for workers.
             drop((source, target));
-            let (from, to) = (self.from, &self.args.to);
+            let (from, to) = (self.from, Endpoint::new(&self.args.to, self.args));
             let connect = || Ok((Source::connect(from)?, Target::connect(to)?));
             (source, target) = self.carrier.connect_again(lost, connect)?;
         }

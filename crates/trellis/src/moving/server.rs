@@ -1,7 +1,7 @@
 use std::{
     fmt,
     io::{self, Read as _, Write as _},
-    net::{TcpStream, ToSocketAddrs as _},
+    net::TcpStream,
     str::FromStr,
     time::Duration,
 };
@@ -13,8 +13,7 @@ use trellis_wire::beanstalk::{
     client::{ReplyDecoder, encode_request, facts},
 };
 
-/// How long one address may take to accept a connection.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+use super::endpoint::{Connection, Endpoint, Stream};
 
 /// How long an answer may take. A node without a majority says so after `commit_timeout_ms`, 5 s.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
@@ -24,8 +23,9 @@ const LEAVE_MAX: Duration = Duration::from_secs(2);
 
 /// A connection to a beanstalkd or to a node, on which many things are asked at once.
 pub(super) struct Server {
-    address: String,
-    stream: TcpStream,
+    pub(super) address: String,
+    stream: Box<dyn Stream>,
+    socket: TcpStream,
     decoder: ReplyDecoder,
     /// Why not all was sent.
     unsent: Option<io::Error>,
@@ -78,34 +78,26 @@ impl FromStr for State {
 }
 
 impl Server {
-    /// Connects to the first of the name's addresses that accepts.
-    pub(super) fn connect(address: &str) -> Result<Self, Lost> {
-        let failed = |error: io::Error| Lost(format!("{address}: {error}"));
-        let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
-        for found in address.to_socket_addrs().map_err(failed)? {
-            match TcpStream::connect_timeout(&found, CONNECT_MAX) {
-                Ok(stream) => {
-                    stream.set_nodelay(true).map_err(failed)?;
-                    stream.set_read_timeout(Some(ANSWER_MAX)).map_err(failed)?;
-                    stream.set_write_timeout(Some(ANSWER_MAX)).map_err(failed)?;
-                    return Ok(Self {
-                        address: address.to_owned(),
-                        stream,
-                        decoder: ReplyDecoder::new(),
-                        unsent: None,
-                    });
-                }
-                Err(error) => last = error,
-            }
-        }
-        Err(failed(last))
+    pub(super) fn connect(endpoint: Endpoint<'_>) -> Result<Self, Lost> {
+        let Connection {
+            address,
+            stream,
+            socket,
+        } = endpoint.connect(ANSWER_MAX).map_err(Lost)?;
+        Ok(Self {
+            address,
+            stream,
+            socket,
+            decoder: ReplyDecoder::new(),
+            unsent: None,
+        })
     }
 
     /// Says goodbye: a queue takes a lost connection for the failure of each message that it had.
     pub(super) fn leave(&mut self) {
         self.send(&[Request::Quit]);
         // All is as well if it does not answer soon.
-        let _ = self.stream.set_read_timeout(Some(LEAVE_MAX));
+        let _ = self.socket.set_read_timeout(Some(LEAVE_MAX));
         let _ = io::copy(&mut self.stream, &mut io::sink());
     }
 
@@ -127,7 +119,11 @@ impl Server {
         for request in requests {
             encode_request(request, &mut bytes);
         }
-        self.unsent = self.stream.write_all(&bytes).err();
+        self.unsent = self
+            .stream
+            .write_all(&bytes)
+            .and_then(|()| self.stream.flush())
+            .err();
     }
 
     /// Takes in so many replies.

@@ -10,6 +10,7 @@ use trellis_wire::beanstalk::{
 };
 
 use super::{
+    endpoint::Endpoint,
     job::Job,
     server::{JobFacts, Lost, Server, State},
 };
@@ -80,7 +81,7 @@ impl Drop for Source {
 }
 
 impl Source {
-    pub(super) fn connect(address: &str) -> Result<Self, Lost> {
+    pub(super) fn connect(address: Endpoint<'_>) -> Result<Self, Lost> {
         let mut server = Server::connect(address)?;
         let longest = server.stat("max-job-size")?.max(1);
         let bodies = MOVED_AT_ONCE_BYTES_MAX as u64 / longest;

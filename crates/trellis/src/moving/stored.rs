@@ -14,6 +14,7 @@ use trellis_wire::binlog::{Logged, State};
 
 use super::{
     carrier::{Carrier, Stop},
+    endpoint::Endpoint,
     job::Job,
     managed::Managed,
     notes::Notes,
@@ -53,7 +54,8 @@ pub(super) fn import(args: &ImportArgs, path: &Path, mut store: Store) -> Result
         }
         return whole();
     }
-    let mut target = match Target::connect(&args.to) {
+    let to = Endpoint::new(&args.to, args);
+    let mut target = match Target::connect(to) {
         Ok(target) => target,
         Err(lost) if dry_run => {
             crate::telemetry::say(&format!("the target was not checked: {lost}"), None);
@@ -116,7 +118,7 @@ pub(super) fn import(args: &ImportArgs, path: &Path, mut store: Store) -> Result
     carrier.report.damages = damages;
     carrier.report.lost = lost;
     let mut result = Import {
-        to: &args.to,
+        to,
         carrier: &mut carrier,
         target,
         bodies,
@@ -200,7 +202,7 @@ fn check(all: &[&Logged<Place>], target: &Target, to: &str) -> Result<(), Failur
 }
 
 struct Import<'a> {
-    to: &'a str,
+    to: Endpoint<'a>,
     carrier: &'a mut Carrier,
     target: Target,
     bodies: Bodies,

@@ -2,6 +2,7 @@ use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{
+    endpoint::Endpoint,
     job::Job,
     server::{Lost, Server, State},
 };
@@ -31,7 +32,7 @@ pub(super) enum Fate {
 }
 
 impl Target {
-    pub(super) fn connect(address: &str) -> Result<Self, Lost> {
+    pub(super) fn connect(address: Endpoint<'_>) -> Result<Self, Lost> {
         let mut server = Server::connect(address)?;
         let body_bytes_max = server.stat("max-job-size")?;
         let buries = matches!(

@@ -14,7 +14,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The API, or why there is none.
 pub(super) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, String> {
-    let to = &args.to;
+    let to = &target.server.address.clone();
     if target.server.stat("trellis-members").is_err() {
         return Err(format!("{to} is a beanstalkd, which has no managed queues"));
     }

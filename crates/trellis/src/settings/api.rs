@@ -71,8 +71,13 @@ impl Api {
                     .parse()
                     .ok()
                     .filter(|price| (0.0..1e12).contains(price));
-                let wrong =
-                    || Mistake::new("price_per_million", quoted(text), "a number, such as 0.40");
+                let wrong = || {
+                    Mistake::new(
+                        "price_per_million",
+                        quoted(text),
+                        "a number, with a decimal point and no separators, such as 0.40",
+                    )
+                };
                 Some(price.ok_or_else(wrong)?)
             }
         };

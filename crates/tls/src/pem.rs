@@ -1,0 +1,35 @@
+//! Repairs PEM text that an editor, a YAML file or an environment variable has reformatted.
+
+/// Removes a byte order mark and indentation, converts UTF-16, and replaces a literal `\n` with a line break.
+pub fn normalize_pem(file: &[u8]) -> Vec<u8> {
+    // PEM is ASCII, so UTF-16 differs only by its zero bytes and its byte order mark.
+    let ascii = file.iter().filter(|byte| (1..0x80).contains(*byte));
+    let text: String = ascii.map(|byte| char::from(*byte)).collect();
+    let text = text.replace("\\r", "\n").replace("\\n", "\n");
+    let lines = text.split(['\r', '\n']).map(str::trim);
+    let lines = lines.filter(|line| !line.is_empty());
+    lines
+        .flat_map(|line| [line, "\n"])
+        .collect::<String>()
+        .into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reformatted_files_are_restored() {
+        let pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+        let utf16 = format!("\u{feff}{pem}");
+        for saved in [
+            format!("\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes(),
+            format!("    {}", pem.replace('\n', "\n    ")).into_bytes(),
+            pem.replace('\n', "\\n").into_bytes(),
+            utf16.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            utf16.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        ] {
+            assert_eq!(normalize_pem(&saved), pem.as_bytes());
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Certificates that cannot be used are refused for their real cause. `rcgen` cannot create these two.
+
+use std::fs;
+
+use trellis_testkit::certificates::{Authority, Kind};
+use trellis_tls::{ClientCertificates, ServerTls};
+
+fn refusal(certificate: &str, key: &str) -> String {
+    let directory = tempfile::tempdir().expect("a directory");
+    fs::write(directory.path().join("tls.crt"), certificate).expect("a file");
+    fs::write(directory.path().join("tls.key"), key).expect("a file");
+    let opened = ServerTls::open(
+        "clients",
+        directory.path().to_owned(),
+        ClientCertificates::None,
+    );
+    opened.err().expect("a refusal")
+}
+
+#[test]
+fn version_1_is_not_reported_as_a_key_mismatch() {
+    let issued = Authority::new("test").and_then(|it| it.issue(&["node"], Kind::Server));
+    let key = issued.expect("a certificate").key;
+    let reason = refusal(include_str!("certificates/version-1.crt"), &key);
+    assert!(reason.contains("not X.509 version 3"), "{reason}");
+}
+
+#[test]
+fn a_short_rsa_key_is_reported_with_its_size() {
+    // The size comes from the certificate, so any key that the library rejects will do.
+    let key = ["BEGIN", "END"]
+        .map(|edge| format!("-----{edge} PRIVATE KEY-----\n"))
+        .join("AAAA\n");
+    let reason = refusal(include_str!("certificates/rsa-1024.crt"), &key);
+    assert!(reason.contains("RSA key of 1024 bits"), "{reason}");
+}

@@ -1,0 +1,83 @@
+//! The ports and the directory of `trellis local --ephemeral`.
+
+use std::{
+    net::{Ipv4Addr, TcpListener},
+    ops::Range,
+    path::Path,
+};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::{
+    args::LocalArgs,
+    exit::{Exit, Failure},
+    ports::Ports,
+};
+
+/// Blocks of ten ports, below the range that Linux assigns to outgoing connections.
+const BLOCKS: Range<u16> = 1_200..3_190;
+const ATTEMPTS: usize = 100;
+/// The port of each block that no node uses. Holding it keeps other ephemeral clusters out of the block.
+const LOCK_OFFSET: u16 = 9;
+
+/// Reserves the ports, and deletes the directory when it is dropped.
+pub(super) struct Ephemeral {
+    _locks: Vec<TcpListener>,
+    _directory: TempDir,
+}
+
+impl Ephemeral {
+    /// Replaces the base port and the data directory in `args`.
+    pub(super) fn prepare(args: &mut LocalArgs) -> Result<Self, Failure> {
+        let mut bases = (0..ATTEMPTS).map(|_| rand::random_range(BLOCKS) * 10);
+        let (base, locks) = bases
+            .find_map(|base| Some((base, reserve(base, args.nodes * args.groups)?)))
+            .ok_or_else(|| Failure::new(Exit::System, "cannot find free ports on 127.0.0.1"))?;
+        let directory = TempDir::with_prefix("trellis-").map_err(|error| {
+            Failure::new(
+                Exit::DataDir,
+                format!("cannot create a temporary directory: {error}"),
+            )
+        })?;
+        (args.base_port, args.data_dir) = (base, directory.path().to_owned());
+        Ok(Self {
+            _locks: locks,
+            _directory: directory,
+        })
+    }
+}
+
+fn reserve(base: u16, nodes: u16) -> Option<Vec<TcpListener>> {
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
+    let locks = (0..nodes).map(|index| {
+        let Ports {
+            clients,
+            peers,
+            admin,
+            api,
+        } = Ports::of(base, index)?;
+        let lock = bind(clients + LOCK_OFFSET)?;
+        [clients, peers, admin, api]
+            .into_iter()
+            .all(|port| bind(port).is_some())
+            .then_some(lock)
+    });
+    locks.collect()
+}
+
+/// The addresses of the first node, and under `nodes` those of all nodes.
+pub(super) fn addresses(nodes: impl Iterator<Item = Ports>, data_dir: &Path) -> Value {
+    let nodes = nodes.map(|ports| {
+        json!({
+            "beanstalk": format!("127.0.0.1:{}", ports.clients),
+            "admin": format!("http://127.0.0.1:{}", ports.admin),
+            "api": format!("http://127.0.0.1:{}", ports.api),
+        })
+    });
+    let nodes: Value = nodes.collect();
+    let mut all = nodes[0].clone();
+    all["data_dir"] = data_dir.to_string_lossy().into();
+    all["nodes"] = nodes;
+    all
+}

@@ -1,0 +1,49 @@
+//! TLS in the command line, and the causes that certificate errors name.
+
+use std::{fs, net::TcpListener};
+
+use trellis_testkit::certificates::{Authority, Kind};
+use trellis_tests::wait_for;
+
+use super::{Shell, failover::closed_port};
+
+#[test]
+fn clients_connect_with_a_ca_and_explain_failed_handshakes() {
+    let shell = Shell::new();
+    let authority = Authority::new("test").expect("a CA");
+    authority
+        .fill(&shell.path("tls"), &["127.0.0.1"], Kind::Server)
+        .expect("certificates");
+    let other = Authority::new("other").expect("a CA");
+    fs::write(shell.path("other.crt"), other.pem()).expect("a file");
+    let [clients, peers, admin, api] = [(); 4]
+        .map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"))
+        .map(|listener| listener.local_addr().expect("an address"));
+    let _node = shell.spawn(&format!(
+        "serve -b node --listen tls:{clients} --peer-listen {peers} --admin-listen {admin} \
+         --set api_listen={api} --set api_tls=required --set tls_dir=tls --set log=error"
+    ));
+    wait_for("the node", || {
+        let health = shell.run(&format!("health --addr {admin}"), "");
+        (health.code == Some(0)).then_some(()).ok_or(health)
+    });
+
+    let list = |rest: String| shell.run(&format!("queues list --api {rest}"), "");
+    list(format!("https://{api} --ca tls/ca.crt")).has(0, "queue");
+    list(format!("https://{api} --ca other.crt"))
+        .has(69, "trusted CA; pass the CA's certificate with --ca");
+    list(format!("{api}")).has(1, "https://");
+
+    shell.ok("queues create q");
+    shell.ok("queues send q 1");
+    let ((_socket, closed), from) = (closed_port(), shell.cluster.address(0));
+    let import = |ca| {
+        shell.run(
+            &format!("import --from {from} --to {closed},tls:{clients} --ca {ca}"),
+            "",
+        )
+    };
+    import("other.crt").has(69, "--ca");
+    import("tls/ca.crt").has(0, "1 job");
+    assert_eq!(shell.get("q")["ready"], 0);
+}
