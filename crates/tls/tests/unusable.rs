@@ -14,7 +14,7 @@ fn refusal(certificate: &str, key: &str) -> String {
         directory.path().to_owned(),
         ClientCertificates::None,
     );
-    opened.err().expect("a refusal")
+    opened.expect_err("a refusal")
 }
 
 #[test]
