@@ -79,7 +79,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: q, severity: critical}
             exp_annotations:
-              summary: No node of q hears a leader; clients get errors
+              summary: Cluster q has no leader; client requests are failing
               runbook_url: docs/runbooks/TrellisNoLeader.md
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})

@@ -1,115 +1,178 @@
-# 1, 3, 5 or 7 nodes. Fewer than before: first `trellis scale --to N`, then this (docs/kubernetes.md, "Scale").
+# The procedures are in docs/kubernetes.md and the pages that it links to.
+
+# Number of nodes: 1, 3, 5 or 7. Before lowering it, run `trellis scale --to N`.
 replicas: 3
 
 image:
   repository: trellis
-  # The chart's own version if empty.
+  # Defaults to the chart's version.
   tag: ""
-  # sha256:…; wins over the tag.
+  # sha256:…; takes precedence over the tag.
   digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Instead of the release's name in the names of everything.
+# Replaces the release name in object names.
 fullnameOverride: ""
 
-# Trellis' own settings, as docs/operations.md lists them: {log_format: json, body_bytes_max: 1048576}.
-# A change restarts the nodes one by one. With admin_auth: all give the pods a token in `env`: docs/secure.md, "Kubernetes
-# and Compose".
+# Server settings (docs/operations.md), such as {log_format: json, body_bytes_max: 1048576}. They override the settings that
+# the chart derives from other values. A change causes a rolling restart.
 config: {}
 
-# Can't be changed later, but the size may grow: docs/kubernetes.md, "Larger volumes".
+# Each node's volume. Only the size can be changed later (docs/kubernetes.md, "Larger volumes").
 storage:
   size: 10Gi
-  # The cluster's default class if empty. A disk of its own, no network file system: each answer waits for a sync.
+  # Defaults to the cluster's default class. Use block storage, not a network file system: every write waits for a sync.
   className: ""
-  # ReadWriteOncePod, where the storage driver can do that, keeps two pods off one volume for certain.
+  # Use ReadWriteOncePod if the storage driver supports it.
   accessMode: ReadWriteOnce
 
-# Memory: 100 MiB and 300 bytes for each job, and what clients have in transit. No limit of processor time: a node that is
-# held back for moments is taken for dead.
+# A node needs 100 MiB, plus 300 bytes per job and the data in transit. Do not set a CPU limit: a throttled node is treated
+# as failed.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
 
-# The HTTP API of managed queues, at port 11303 of the same service. Like beanstalkd's protocol it asks nobody for a log-in.
+# The Service for clients inside the cluster.
+service:
+  type: ClusterIP
+  # For all Services: SingleStack, PreferDualStack or RequireDualStack. Dual-stack needs `ipv6: true`.
+  ipFamilyPolicy: ""
+serviceAnnotations: {}
+# Listen on IPv6 as well as IPv4. Required in IPv6-only clusters.
+ipv6: false
+clusterDomain: cluster.local
+
+# Publishes the HTTP API and the dashboard on port 11303. They require a token if accessSecret is set, and offer TLS if a
+# certificate is configured.
 api:
   enabled: false
 
-# Outside clients: a service of type LoadBalancer. The protocol has no log-in, so say who may connect.
+# An Ingress for the HTTP API and the dashboard. Requires api.enabled and accessSecret.
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  host: ""
+  # The Secret with the certificate for the host. Without one, tokens may be sent in plaintext.
+  tlsSecret: ""
+
+# A Service of type LoadBalancer for external clients.
 loadBalancer:
   enabled: false
   annotations: {}
+  # The beanstalkd protocol has no authentication, so restrict who can connect.
   sourceRanges: []
   externalTrafficPolicy: Cluster
+  # Publish the plaintext beanstalkd port, 11300. The TLS port, 11304, is published with tls.clients.
+  plaintext: true
+  # Publish the HTTP API, 11303. Requires api.enabled and accessSecret.
+  api: false
 
-# Who reaches which port, on networks that enforce it.
+# Effective only if the network plugin enforces NetworkPolicy. Both lists hold `from` entries.
 networkPolicy:
   enabled: true
-  # Clients: anybody if empty, or `from` entries of a NetworkPolicy.
+  # Who can reach the client ports and the HTTP API. Empty allows everyone.
   clients: []
-  # The admin port, beside the nodes themselves. It can change the cluster.
+  # Who can reach the admin port, in addition to this release's pods.
   admin:
     - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
 
-# TLS: docs/secure.md leads through it.
+# See docs/kubernetes-security.md.
 tls:
-  # Between the nodes: "off", "both" (also with nodes that have none yet) or "required". A running cluster goes through "both".
+  # TLS between nodes: "off", "both" or "required". A running cluster must go through "both".
   peers: "off"
-  # Whether clients may connect with it, to port 11304 of the same services.
+  # Adds port 11304 for beanstalkd clients that use TLS.
   clients: false
-  # The secret with tls.crt, tls.key and ca.crt. With it the admin port speaks TLS, too.
+  # Closes the plaintext beanstalkd port and makes the HTTP API refuse plaintext.
+  required: false
+  # A Secret with tls.crt, tls.key and ca.crt. The admin port and the HTTP API then also accept TLS.
   secret: ""
-  # cert-manager's issuer, which fills that secret. Its CA should issue for these nodes alone.
+  # A cert-manager issuer that fills the Secret. Its CA should not issue certificates for anything else.
   issuer: {name: "", kind: Issuer}
+  # Additional DNS names for the cert-manager certificate, such as the load balancer's.
+  extraNames: []
 
-# A secret with access.toml, as `trellis token create` writes it: who may change the cluster without a shell in a pod.
+# A Secret with access.toml, as written by `trellis token create`. Its tokens are valid on the admin port and the HTTP API.
 accessSecret: ""
 
-# What to do if pods can't be spread: DoNotSchedule leaves one waiting, ScheduleAnyway puts two where one death takes both.
 spread:
+  # DoNotSchedule leaves a pod Pending rather than put a majority on one machine, so it needs three machines.
+  # Use ScheduleAnyway on kind or minikube.
   machines: DoNotSchedule
   zones: ScheduleAnyway
 
-# A pod that is to stop waits so long for the others to be a majority without it, and for clients who hold jobs.
+# The longest time that a stopping pod waits for the other nodes to have a majority, and for workers to finish their jobs.
 drainSeconds: 240
 
-# Of a new version or configuration only pods with this ordinal or above get it: 2 tries it on one of three.
+# Only pods with this ordinal or higher get a new image or new settings: 2 makes one of three pods a canary.
 partition: 0
 
-# Copies of all jobs, and a new cluster out of one: docs/kubernetes.md, "Back up and restore".
+# A hook that refuses an upgrade if a setting is invalid, a voter is missing, or `replicas` is too low for a quorum.
+upgradeCheck:
+  enabled: true
+  # Allows upgrades while a voter is missing. Set it only for a repair.
+  allowMissingVoters: false
+
+# See docs/kubernetes-recovery.md.
 backup:
-  # The claim of a volume for them; not one of the nodes'.
+  # The PersistentVolumeClaim that stores backups. You create it.
   claim: ""
-  # When one is made, as cron has it, in UTC: "0 3 * * *". Never if empty.
+  # A cron expression in UTC, such as "0 3 * * *". Empty disables scheduled backups.
   schedule: ""
-  # So many stay.
+  # Number of backups to keep.
   keep: 7
-  # The secret with a `token` that has the right `backup`.
+  # A Secret whose `token` has the `backup` permission.
   tokenSecret: ""
-  # While this names a backup in the volume, no node runs, and the first one's volume is made from it.
+  # "latest" or a file name. While it is set, only the first node runs, and restores this backup if its volume is empty.
   restore: ""
 
-# Other releases in this namespace that share their tubes with this one as groups: docs/kubernetes.md, "Several groups".
+# Starts a new cluster from one node after a majority of the volumes was lost. See docs/kubernetes-recovery.md.
+recovery:
+  # The surviving pod, such as trellis-1.
+  pod: ""
+  # The ID of the cluster to give up, from `trellis status`.
+  cluster: ""
+
+# Other releases in this namespace that form one sharded queue with this one (docs/kubernetes.md, "Several groups").
 groups: []
 
 monitoring:
-  # These two need the Prometheus operator's resources.
+  # These two need the Prometheus Operator.
   serviceMonitor: {enabled: false, interval: 15s, labels: {}}
   rules: {enabled: false, labels: {}}
   # A ConfigMap that Grafana's sidecar finds by its label.
   dashboard: {enabled: false, labels: {grafana_dashboard: "1"}}
 
-# What `helm test` runs in: it needs a shell, nc and wget.
+# The image for `helm test`. It needs sh, nc and wget.
 testImage: docker.io/library/busybox:1.37
 
-serviceAnnotations: {}
-podAnnotations: {}
-podLabels: {}
+# Omits the user and group IDs (65532), so that OpenShift can assign them.
+openshift: false
+# Merged into the security contexts of all pods and containers. The defaults meet the `restricted` Pod Security Standard.
+podSecurityContext: {}
+securityContext: {}
+
+# Labels for all objects and pods.
+commonLabels: {}
+# Annotations for the pods of Jobs and tests, for example to disable sidecar injection.
+jobAnnotations: {}
+
+# These apply to all pods.
 nodeSelector: {}
 tolerations: []
-affinity: {}
 priorityClassName: ""
+# Other pods than the nodes use only its nodeAffinity.
+affinity: {}
+
+# These apply to the nodes' pods.
+podAnnotations: {}
+podLabels: {}
 env: []
 volumes: []
 volumeMounts: []
+extraInitContainers: []
+extraContainers: []
+
+# Additional manifests, as objects or strings. They are rendered as templates.
+extraObjects: []

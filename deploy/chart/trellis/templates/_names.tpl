@@ -1,37 +1,93 @@
-{{- define "trellis.fullname" -}}
-{{- if .Values.fullnameOverride }}{{ .Values.fullnameOverride }}
-{{- else if contains .Chart.Name .Release.Name }}{{ .Release.Name }}
-{{- else }}{{ .Release.Name }}-{{ .Chart.Name }}
+{{/*
+`helm upgrade --reuse-values` does not apply the defaults of values that the previous chart lacked. Every template therefore
+treats a value added after 0.1.0 as possibly absent, as in `(.Values.ingress).enabled`.
+*/}}
+
+{{/* Shortens a name to a maximum length. A hash keeps shortened names distinct. Arguments: name, maximum. */}}
+{{- define "trellis.shorten" -}}
+{{- $name := index . 0 }}{{ $max := index . 1 }}
+{{- if gt (len $name) $max }}{{ $name | trunc (sub $max 7 | int) | trimSuffix "-" }}-{{ sha256sum $name | trunc 6 }}
+{{- else }}{{ $name }}
 {{- end }}
 {{- end }}
 
-{{/* What is selected by: never a version, since a selector can't change. */}}
+{{/* The StatefulSet's name for a release. Its pods get a label of this name plus 11 characters. Arguments: release, chart. */}}
+{{- define "trellis.nameOfRelease" -}}
+{{- $release := index . 0 }}{{ $chart := index . 1 }}
+{{- include "trellis.shorten" (list (ternary $release (printf "%s-%s" $release $chart) (contains $chart $release)) 52) }}
+{{- end }}
+
+{{- define "trellis.fullname" -}}
+{{ .Values.fullnameOverride | default (include "trellis.nameOfRelease" (list .Release.Name .Chart.Name)) }}
+{{- end }}
+
+{{/* The name of a Job or CronJob; the latter is limited to 52 characters. Arguments: root context, suffix. */}}
+{{- define "trellis.jobName" -}}
+{{- $suffix := index . 1 }}
+{{- include "trellis.shorten" (list (include "trellis.fullname" (index . 0)) (sub 51 (len $suffix) | int)) }}-{{ $suffix }}
+{{- end }}
+
+{{/* Selectors are immutable, so these labels must never change. */}}
 {{- define "trellis.selector" -}}
 app.kubernetes.io/name: trellis
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{- define "trellis.labels" -}}
+{{- define "trellis.serverSelector" -}}
 {{ include "trellis.selector" . }}
-app.kubernetes.io/version: {{ .Values.image.tag | default .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+app.kubernetes.io/component: server
+{{- end }}
+
+{{/* An object's name, namespace and labels. Arguments: root context, name and, optionally, more labels. */}}
+{{- define "trellis.metadata" -}}
+{{- $root := index . 0 }}
+{{- $version := regexReplaceAll "[^A-Za-z0-9]+$" (include "trellis.tag" $root | splitList "@" | first | trunc 63) "" }}
+{{- $labels := include "trellis.selector" $root | fromYaml }}
+{{- $_ := set $labels "app.kubernetes.io/version" $version }}
+{{- $_ := set $labels "app.kubernetes.io/managed-by" $root.Release.Service }}
+{{- $_ := set $labels "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_") }}
+{{- range slice . 2 }}{{ $labels = merge $labels (. | default dict) }}{{ end -}}
+name: {{ index . 1 }}
+namespace: {{ $root.Release.Namespace | quote }}
+labels: {{- merge $labels ($root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
+{{- end }}
+
+{{/* A numeric tag arrives as a float, which toJson prints without an exponent. */}}
+{{- define "trellis.tag" -}}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion }}
+{{- kindIs "string" $tag | ternary $tag (toJson $tag) }}
 {{- end }}
 
 {{- define "trellis.image" -}}
 {{ .Values.image.repository }}
-{{- with .Values.image.digest }}@{{ . }}{{ else }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ end }}
+{{- with .Values.image.digest }}@{{ . }}{{ else }}:{{ include "trellis.tag" . }}{{ end }}
 {{- end }}
 
-{{/* The secret with the certificates; empty without TLS. */}}
+{{/* The Secret with the certificates; empty without TLS. */}}
 {{- define "trellis.tlsSecret" -}}
 {{- if .Values.tls.secret }}{{ .Values.tls.secret }}
 {{- else if .Values.tls.issuer.name }}{{ include "trellis.fullname" . }}-tls
-{{- else if or .Values.tls.clients (ne .Values.tls.peers "off") }}{{ fail "tls.peers and tls.clients need tls.secret or tls.issuer.name" }}
 {{- end }}
 {{- end }}
 
-{{/* What each node's certificate is for, whichever pod has it. */}}
+{{/* The name that all nodes' certificates share. It resolves to every pod, ready or not. */}}
 {{- define "trellis.peerName" -}}
 {{ include "trellis.fullname" . }}-peers.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The DNS names of the client Service, as a JSON list. */}}
+{{- define "trellis.serviceNames" -}}
+{{- $name := include "trellis.fullname" . }}
+{{- $service := printf "%s.%s" $name .Release.Namespace }}
+{{- list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service (.Values.clusterDomain | default "cluster.local")) | toJson }}
+{{- end }}
+
+{{/* The number of pods. A restore runs only one, because the backup volume may be ReadWriteOnce. */}}
+{{- define "trellis.podCount" -}}
+{{ ternary .Values.replicas 1 (empty .Values.backup.restore) }}
+{{- end }}
+
+{{/* Given a directory, the backup commands choose its newest backup. */}}
+{{- define "trellis.restorePath" -}}
+/backups{{ if ne .Values.backup.restore "latest" }}/{{ .Values.backup.restore }}{{ end }}
 {{- end }}

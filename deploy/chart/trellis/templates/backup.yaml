@@ -1,35 +1,14 @@
-{{- $name := include "trellis.fullname" . }}
-{{- define "trellis.backup" }}
-{{- $name := include "trellis.fullname" . }}
-automountServiceAccountToken: false
-enableServiceLinks: false
-{{- with .Values.imagePullSecrets }}
-imagePullSecrets: {{- toYaml . | nindent 2 }}
-{{- end }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
-{{- end }}
-{{- define "trellis.backup.container" }}
-image: {{ include "trellis.image" . | quote }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
-securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-{{- end }}
 {{- $tls := include "trellis.tlsSecret" . }}
 {{- with .Values.backup }}
-{{- if and .schedule (not .restore) }}
-# Asks any node for all jobs.
+{{- if .schedule }}
 apiVersion: batch/v1
 kind: CronJob
-metadata:
-  name: {{ $name }}-backup
-  labels: {{- include "trellis.labels" $ | nindent 4 }}
+metadata: {{- include "trellis.metadata" (list $ (include "trellis.jobName" (list $ "backup"))) | nindent 2 }}
 spec:
   schedule: {{ .schedule | quote }}
+  {{- if .restore }}
+  suspend: true
+  {{- end }}
   timeZone: Etc/UTC
   concurrencyPolicy: Forbid
   startingDeadlineSeconds: 3600
@@ -37,19 +16,15 @@ spec:
     spec:
       backoffLimit: 3
       template:
-        metadata:
-          labels:
-            {{- include "trellis.selector" $ | nindent 12 }}
-            app.kubernetes.io/component: backup
+        metadata: {{- include "trellis.jobPodMetadata" (list $ "backup") | nindent 10 }}
         spec:
-          restartPolicy: Never
-          {{- include "trellis.backup" $ | trim | nindent 10 }}
+          {{- include "trellis.jobPod" $ | nindent 10 }}
           containers:
             - name: backup
-              {{- include "trellis.backup.container" $ | trim | nindent 14 }}
+              {{- include "trellis.container" $ | nindent 14 }}
               args: [backup, save, /backups, --keep={{ .keep }}]
               env:
-                - {name: TRELLIS_ADDR, value: "{{ ternary "https" "http" (ne $tls "") }}://{{ $name }}-peers.{{ $.Release.Namespace }}.svc:11302"}
+                - {name: TRELLIS_ADDR, value: "{{ ternary "https" "http" (ne $tls "") }}://{{ include "trellis.peerName" $ }}:11302"}
                 {{- with .tokenSecret }}
                 - {name: TRELLIS_TOKEN, valueFrom: {secretKeyRef: {name: {{ . }}, key: token}}}
                 {{- end }}
@@ -68,62 +43,49 @@ spec:
             - {name: tls, secret: {secretName: {{ $tls }}, items: [{key: ca.crt, path: ca.crt}]}}
             {{- end }}
 {{- end }}
-{{- with .restore }}
-# The first node's volume. It stays when `backup.restore` is empty again, and then is the node's own; one that is there
-# already is in the way, so that no jobs are replaced by older ones.
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  name: data-{{ $name }}-0
-  labels: {{- include "trellis.labels" $ | nindent 4 }}
-  annotations: {helm.sh/resource-policy: keep}
-spec:
-  accessModes: [{{ $.Values.storage.accessMode }}]
-  {{- with $.Values.storage.className }}
-  storageClassName: {{ . }}
-  {{- end }}
-  resources: {requests: {storage: {{ $.Values.storage.size }}}}
+{{- if .claim }}
 ---
+# Never runs by itself. `kubectl create job --from` starts a pod in which to list, verify and copy backups. A permanent pod
+# would keep a ReadWriteOnce volume from the backup Jobs.
+apiVersion: batch/v1
+kind: CronJob
+metadata: {{- include "trellis.metadata" (list $ (include "trellis.jobName" (list $ "backup-tools"))) | nindent 2 }}
+spec:
+  schedule: "@yearly"
+  suspend: true
+  jobTemplate:
+    spec:
+      backoffLimit: 0
+      activeDeadlineSeconds: 7200
+      ttlSecondsAfterFinished: 0
+      template:
+        metadata: {{- include "trellis.jobPodMetadata" (list $ "backup-tools") | nindent 10 }}
+        spec:
+          {{- include "trellis.jobPod" $ | nindent 10 }}
+          containers:
+            - name: tools
+              {{- include "trellis.container" $ | nindent 14 }}
+              args: [idle]
+              {{- include "trellis.backupReaderResources" $ | nindent 14 }}
+              volumeMounts: [{name: backups, mountPath: /backups}]
+          volumes: [{name: backups, persistentVolumeClaim: {claimName: {{ .claim }}}}]
+{{- end }}
+{{- if .restore }}
+---
+# Completes when the restored node is ready. The restore itself is an init container of that node, so that the release never
+# owns a volume that a rollback or pruning could delete.
 apiVersion: batch/v1
 kind: Job
-metadata:
-  name: {{ $name }}-restore
-  labels: {{- include "trellis.labels" $ | nindent 4 }}
+metadata: {{- include "trellis.metadata" (list $ (include "trellis.jobName" (list $ "restore"))) | nindent 2 }}
 spec:
-  backoffLimit: 3
   template:
-    metadata:
-      labels:
-        {{- include "trellis.selector" $ | nindent 8 }}
-        app.kubernetes.io/component: restore
+    metadata: {{- include "trellis.jobPodMetadata" (list $ "restore") | nindent 6 }}
     spec:
-      restartPolicy: Never
-      {{- include "trellis.backup" $ | trim | nindent 6 }}
+      {{- include "trellis.jobPod" $ | nindent 6 }}
       containers:
-        - name: restore
-          {{- include "trellis.backup.container" $ | trim | nindent 10 }}
-          args: [restore, {{ printf "/backups/%s" . | quote }}, --config, /etc/trellis/{{ $name }}-0.toml]
-          # As much as a node with the same jobs.
-          resources: {{- toYaml $.Values.resources | nindent 12 }}
-          volumeMounts:
-            - {name: backups, mountPath: /backups, readOnly: true}
-            - {name: data, mountPath: /var/lib/trellis}
-            - {name: config, mountPath: /etc/trellis, readOnly: true}
-            {{- if $tls }}
-            - {name: tls, mountPath: /etc/trellis-tls, readOnly: true}
-            {{- end }}
-            {{- if $.Values.accessSecret }}
-            - {name: access, mountPath: /etc/trellis-access, readOnly: true}
-            {{- end }}
-      volumes:
-        - {name: backups, persistentVolumeClaim: {claimName: {{ $.Values.backup.claim }}}}
-        - {name: data, persistentVolumeClaim: {claimName: data-{{ $name }}-0}}
-        - {name: config, configMap: {name: {{ $name }}}}
-        {{- if $tls }}
-        - {name: tls, secret: {secretName: {{ $tls }}, defaultMode: 0440}}
-        {{- end }}
-        {{- with $.Values.accessSecret }}
-        - {name: access, secret: {secretName: {{ . }}, defaultMode: 0440}}
-        {{- end }}
+        - name: wait
+          {{- include "trellis.container" $ | nindent 10 }}
+          args: [health, --wait=3600, "--addr=http://{{ include "trellis.fullname" $ }}-0.{{ include "trellis.peerName" $ }}:11302"]
+          {{- include "trellis.smallResources" $ | nindent 10 }}
 {{- end }}
 {{- end }}

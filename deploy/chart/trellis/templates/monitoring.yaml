@@ -3,13 +3,7 @@
 {{- if .enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "trellis.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+metadata: {{- include "trellis.metadata" (list $ $name .labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -24,13 +18,7 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "trellis.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+metadata: {{- include "trellis.metadata" (list $ $name .labels) | nindent 2 }}
 spec:
   {{- $.Files.Get "files/rules.yaml" | nindent 2 }}
 {{- end }}
@@ -40,13 +28,7 @@ spec:
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ $name }}-dashboard
-  labels:
-    {{- include "trellis.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+metadata: {{- include "trellis.metadata" (list $ (printf "%s-dashboard" $name) .labels) | nindent 2 }}
 data:
   trellis.json: |
     {{- $.Files.Get "files/dashboard.json" | nindent 4 }}

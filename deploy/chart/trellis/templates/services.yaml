@@ -1,51 +1,58 @@
+{{- define "trellis.serviceSpec" -}}
+selector: {{- include "trellis.serverSelector" . | nindent 2 }}
+{{- with (.Values.service).ipFamilyPolicy }}
+ipFamilyPolicy: {{ . }}
+{{- end }}
+{{- end }}
+
+{{- /* The beanstalkd port comes first, for tools that use a Service's first port. Arguments: root context, ports. */}}
+{{- define "trellis.servicePorts" -}}
+{{- $ports := index . 1 }}
+{{- $api := eq (get (include "trellis.settings" (index . 0) | fromJson) "api_tls") "required" | ternary "https" "http" -}}
+ports:
+  {{- range $port := list "beanstalk" "beanstalk-tls" "api" }}
+  {{- with get $ports $port }}
+  - {name: {{ $port }}, port: {{ . }}, targetPort: {{ $port }}, appProtocol: {{ eq $port "api" | ternary $api "tcp" }}}
+  {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- $name := include "trellis.fullname" . }}
-# Where nodes find each other. Also before they are ready: they have to find each other to become so.
+{{- $ports := include "trellis.clientPorts" . | fromJson }}
+# Peer discovery. It includes pods that are not ready, because they must find each other to become ready.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}-peers
-  labels:
-    {{- include "trellis.labels" . | nindent 4 }}
-    app.kubernetes.io/component: peers
+metadata: {{- include "trellis.metadata" (list . (printf "%s-peers" $name) (dict "app.kubernetes.io/component" "peers")) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector:
-    {{- include "trellis.selector" . | nindent 4 }}
-    app.kubernetes.io/component: server
+  {{- include "trellis.serviceSpec" . | nindent 2 }}
   ports:
     - {name: peer, port: 11301, targetPort: peer, appProtocol: tcp}
     - {name: admin, port: 11302, targetPort: admin, appProtocol: http}
 ---
-# Where clients connect: any node that is ready.
+# Routes clients to ready nodes.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
-  labels: {{- include "trellis.labels" . | nindent 4 }}
+  {{- include "trellis.metadata" (list . $name) | nindent 2 }}
   {{- with .Values.serviceAnnotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  selector:
-    {{- include "trellis.selector" . | nindent 4 }}
-    app.kubernetes.io/component: server
-  ports:
-    - {name: beanstalk, port: 11300, targetPort: beanstalk, appProtocol: tcp}
-    {{- if $.Values.tls.clients }}
-    - {name: beanstalk-tls, port: 11304, targetPort: beanstalk-tls, appProtocol: tcp}
-    {{- end }}
-    {{- if .Values.api.enabled }}
-    - {name: api, port: 11303, targetPort: api, appProtocol: http}
-    {{- end }}
+  type: {{ (.Values.service).type | default "ClusterIP" }}
+  {{- include "trellis.serviceSpec" . | nindent 2 }}
+  {{- include "trellis.servicePorts" (list . $ports) | nindent 2 }}
 {{- with .Values.loadBalancer }}
 {{- if .enabled }}
+{{- if not (dig "plaintext" true .) }}{{ $_ := unset $ports "beanstalk" }}{{ end }}
+{{- if not .api }}{{ $_ := unset $ports "api" }}{{ end }}
+{{- if not $ports }}{{ fail "the load balancer has no port: set loadBalancer.plaintext, loadBalancer.api or tls.clients" }}{{ end }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}-external
-  labels: {{- include "trellis.labels" $ | nindent 4 }}
+  {{- include "trellis.metadata" (list $ (printf "%s-external" $name)) | nindent 2 }}
   {{- with .annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -55,13 +62,7 @@ spec:
   {{- with .sourceRanges }}
   loadBalancerSourceRanges: {{- toYaml . | nindent 4 }}
   {{- end }}
-  selector:
-    {{- include "trellis.selector" $ | nindent 4 }}
-    app.kubernetes.io/component: server
-  ports:
-    - {name: beanstalk, port: 11300, targetPort: beanstalk, appProtocol: tcp}
-    {{- if $.Values.tls.clients }}
-    - {name: beanstalk-tls, port: 11304, targetPort: beanstalk-tls, appProtocol: tcp}
-    {{- end }}
+  {{- include "trellis.serviceSpec" $ | nindent 2 }}
+  {{- include "trellis.servicePorts" (list $ $ports) | nindent 2 }}
 {{- end }}
 {{- end }}

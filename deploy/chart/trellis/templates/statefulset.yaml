@@ -1,103 +1,88 @@
 {{- $name := include "trellis.fullname" . }}
+{{- $selector := include "trellis.serverSelector" . }}
+{{- $restore := .Values.backup.restore }}
+{{- $recovery := (.Values.recovery).pod }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ $name }}
-  labels: {{- include "trellis.labels" . | nindent 4 }}
+metadata: {{- include "trellis.metadata" (list . $name) | nindent 2 }}
 spec:
   serviceName: {{ $name }}-peers
-  replicas: {{ ternary 0 .Values.replicas (ne .Values.backup.restore "") }}
-  # All at once: none is ready before a majority is there, at the first start and after an outage of all.
+  replicas: {{ include "trellis.podCount" . }}
+  # No pod becomes ready before a majority is running, so they must start together.
   podManagementPolicy: Parallel
-  # An update goes on when the last pod has been ready for so long.
   minReadySeconds: 10
-  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: {{ .Values.partition }}}}
-  # Jobs outlive the release and the pod.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: {{ if or $restore $recovery }}0{{ else }}{{ .Values.partition }}{{ end }}}}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
-    matchLabels:
-      {{- include "trellis.selector" . | nindent 6 }}
-      app.kubernetes.io/component: server
+    matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-        {{- include "trellis.selector" . | nindent 8 }}
-        app.kubernetes.io/component: server
-      annotations:
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-        checksum/config: {{ ternary .Values.config (list .Values.config .Values.tls .Values.accessSecret .Values.groups) (and (empty .Values.accessSecret) (empty (include "trellis.tlsSecret" .))) | toJson | sha256sum }}
+      labels: {{- merge (fromYaml $selector) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
+      annotations: {{- merge dict (.Values.podAnnotations | default dict) (dict "kubectl.kubernetes.io/default-container" "trellis") | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ $name }}
-      automountServiceAccountToken: false
-      # They would put settings that we never said into the environment, where ours are looked for.
-      enableServiceLinks: false
-      # The drain, what is over time, and the end of the process.
+      {{- include "trellis.pod" . | nindent 6 }}
+      # The drain, plus time for the process to exit.
       terminationGracePeriodSeconds: {{ add .Values.drainSeconds 60 }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
-      # A machine that takes no pods now counts as well, or its share would go to a machine that has one, and stay there.
+      # Cordoned machines count too. Otherwise their pods would move to machines that already have one, and stay there.
       topologySpreadConstraints:
-        {{- range $key, $unsatisfiable := dict "kubernetes.io/hostname" .Values.spread.machines "topology.kubernetes.io/zone" .Values.spread.zones }}
         - maxSkew: 1
-          topologyKey: {{ $key }}
-          whenUnsatisfiable: {{ $unsatisfiable }}
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: {{ .Values.spread.machines }}
+          {{- if eq .Values.spread.machines "DoNotSchedule" }}
+          # With fewer than three machines, each gets at most one pod.
+          minDomains: 3
+          {{- end }}
           labelSelector:
-            matchLabels:
-              {{- include "trellis.selector" $ | nindent 14 }}
-              app.kubernetes.io/component: server
+            matchLabels: {{- $selector | nindent 14 }}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: {{ .Values.spread.zones }}
+          labelSelector:
+            matchLabels: {{- $selector | nindent 14 }}
+      {{- if or $restore $recovery .Values.extraInitContainers }}
+      initContainers:
+        {{- with .Values.extraInitContainers }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        {{- if $restore }}
+        - name: restore
+          args:
+            - restore
+            - {{ include "trellis.restorePath" . | quote }}
+            - --if-empty
+            - --config=/etc/trellis/$(POD_NAME).toml
+            # The other members are not running, so do not wait for them.
+            - --initial-members={{ $name }}-0={{ $name }}-0.{{ $name }}-peers:11301
+          {{- include "trellis.nodeContainer" . | nindent 10 }}
+            - {name: restore-source, mountPath: /backups, readOnly: true}
+        {{- end }}
+        {{- if $recovery }}
+        - name: recover
+          args: [recover, --give-up={{ .Values.recovery.cluster }}, --if-needed, --only-on={{ $recovery }}, --config=/etc/trellis/$(POD_NAME).toml]
+          {{- include "trellis.nodeContainer" . | nindent 10 }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: trellis
-          image: {{ include "trellis.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [serve, --config, /etc/trellis/$(POD_NAME).toml]
-          env:
-            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            {{- with .Values.env }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+          {{- include "trellis.nodeContainer" . | nindent 10 }}
           ports:
-            - {name: beanstalk, containerPort: 11300}
-            {{- if .Values.tls.clients }}
-            - {name: beanstalk-tls, containerPort: 11304}
-            {{- end }}
             - {name: peer, containerPort: 11301}
             - {name: admin, containerPort: 11302}
-            {{- if .Values.api.enabled }}
-            - {name: api, containerPort: 11303}
+            {{- range $port, $number := include "trellis.clientPorts" . | fromJson }}
+            - {name: {{ $port }}, containerPort: {{ $number }}}
             {{- end }}
-          # A long log takes minutes to read.
+          # Replaying a long log can take minutes.
           startupProbe:
             httpGet: {path: /startupz, port: admin}
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 300
-          # Of the process alone: a node that has lost its majority is not helped by a new start.
+          # Checks only the process: a restart does not help a node that has lost its majority.
           livenessProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 10
@@ -110,36 +95,27 @@ spec:
             failureThreshold: 2
           lifecycle:
             preStop: {exec: {command: [/trellis, drain, --wait={{ .Values.drainSeconds }}]}}
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/trellis}
-            - {name: config, mountPath: /etc/trellis, readOnly: true}
-            {{- if include "trellis.tlsSecret" . }}
-            - {name: tls, mountPath: /etc/trellis-tls, readOnly: true}
-            {{- end }}
-            {{- if .Values.accessSecret }}
-            - {name: access, mountPath: /etc/trellis-access, readOnly: true}
-            {{- end }}
-            {{- with .Values.volumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+        {{- with .Values.extraContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
-        - {name: config, configMap: {name: {{ $name }}}}
+        - {name: config, configMap: {name: {{ $name }}-members}}
         {{- with include "trellis.tlsSecret" . }}
         - {name: tls, secret: {secretName: {{ . }}, defaultMode: 0440}}
         {{- end }}
         {{- with .Values.accessSecret }}
         - {name: access, secret: {secretName: {{ . }}, defaultMode: 0440}}
         {{- end }}
+        {{- if $restore }}
+        - {name: restore-source, persistentVolumeClaim: {claimName: {{ .Values.backup.claim }}}}
+        {{- end }}
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
-    - metadata: {name: data}
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: {name: data}
       spec:
         accessModes: [{{ .Values.storage.accessMode }}]
         {{- with .Values.storage.className }}

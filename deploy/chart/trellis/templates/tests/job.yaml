@@ -1,19 +1,18 @@
 {{- $name := include "trellis.fullname" . }}
-# `helm test`: all nodes follow one leader, and a job goes through the service and back.
+# `helm test`: checks that all nodes are ready and one is the leader, and sends a job through the plaintext port if it is open.
 apiVersion: v1
 kind: Pod
 metadata:
-  name: {{ $name }}-test
-  labels:
-    {{- include "trellis.labels" . | nindent 4 }}
-    app.kubernetes.io/component: test
+  {{- include "trellis.metadata" (list . (printf "%s-test" $name) (dict "app.kubernetes.io/component" "test")) | nindent 2 }}
   annotations:
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    # The pod is kept after a success, for `helm test --logs`.
+    helm.sh/hook-delete-policy: before-hook-creation
+    {{- with .Values.jobAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
-  restartPolicy: Never
-  automountServiceAccountToken: false
-  securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
+  {{- include "trellis.jobPod" . | nindent 2 }}
   containers:
     - name: test
       image: {{ .Values.testImage | quote }}
@@ -25,13 +24,15 @@ spec:
             wget -qO- "http://{{ $name }}-$i.{{ $name }}-peers:11302/readyz" >/dev/null || { echo "{{ $name }}-$i is not ready"; exit 1; }
             leaders="$leaders $(wget -qO- "http://{{ $name }}-$i.{{ $name }}-peers:11302/metrics" | grep '^trellis_raft_is_leader ' | cut -d' ' -f2)"
           done
-          echo "leads, by node:$leaders"
-          [ "$(echo "$leaders" | tr -cd 1)" = 1 ] || { echo "not exactly one leads"; exit 1; }
+          echo "is the leader, by node:$leaders"
+          [ "$(echo "$leaders" | tr -cd 1)" = 1 ] || { echo "expected exactly one leader"; exit 1; }
+          {{- if not .Values.tls.required }}
           say() { printf "$1quit\r\n" | nc {{ $name }} 11300; }
           say 'use helm-test\r\nput 0 0 60 5\r\nhello\r\n'
           reserved=$(say 'watch helm-test\r\nignore default\r\nreserve-with-timeout 5\r\n' | tr -d '\r' | tail -n 2)
           echo "$reserved"
           id=$(echo "$reserved" | sed -n 's/^RESERVED \([0-9]*\) .*/\1/p')
           say "delete $id\r\n" | tr -d '\r' | grep -x DELETED
+          {{- end }}
       resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 64Mi}}
-      securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+      {{- include "trellis.securityContext" . | nindent 6 }}

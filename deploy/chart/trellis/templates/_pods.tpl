@@ -1,0 +1,86 @@
+{{/* The fields that all pod specs share. */}}
+{{- define "trellis.pod" -}}
+automountServiceAccountToken: false
+{{- /* Service links would add TRELLIS_* variables, which the server reads as settings. */}}
+enableServiceLinks: false
+{{- range $key := list "priorityClassName" "imagePullSecrets" "nodeSelector" "tolerations" }}
+{{- with get $.Values $key }}
+{{ dict $key . | toYaml }}
+{{- end }}
+{{- end }}
+{{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- if not .Values.openshift }}
+{{- $context = merge $context (dict "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532) }}
+{{- end }}
+securityContext: {{- mergeOverwrite $context (.Values.podSecurityContext | default dict) | toYaml | nindent 2 }}
+{{- end }}
+
+{{- define "trellis.securityContext" -}}
+{{- $context := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+securityContext: {{- mergeOverwrite $context (.Values.securityContext | default dict) | toYaml | nindent 2 }}
+{{- end }}
+
+{{/* The fields of every container that runs the Trellis image. */}}
+{{- define "trellis.container" -}}
+image: {{ include "trellis.image" . | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+{{ include "trellis.securityContext" . }}
+{{- end }}
+
+{{- define "trellis.smallResources" -}}
+resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {memory: 256Mi}}
+{{- end }}
+
+{{/* Reading a whole backup can take as much memory as a node, but it must be schedulable next to the nodes. */}}
+{{- define "trellis.backupReaderResources" -}}
+resources:
+  requests: {cpu: 100m, memory: 64Mi}
+  {{- with (.Values.resources.limits).memory }}
+  limits: {memory: {{ . }}}
+  {{- end }}
+{{- end }}
+
+{{/* The labels and annotations of a pod that is not a node. Arguments: root context, component. */}}
+{{- define "trellis.jobPodMetadata" -}}
+{{- $root := index . 0 }}
+{{- $labels := set (include "trellis.selector" $root | fromYaml) "app.kubernetes.io/component" (index . 1) -}}
+labels: {{- merge $labels ($root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
+{{- with $root.Values.jobAnnotations }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* The spec fields of a pod that is not a node. The nodes' anti-affinity could keep it off every machine. */}}
+{{- define "trellis.jobPod" -}}
+restartPolicy: Never
+{{ include "trellis.pod" . }}
+{{- with (.Values.affinity).nodeAffinity }}
+affinity:
+  nodeAffinity: {{- toYaml . | nindent 4 }}
+{{- end }}
+{{- end }}
+
+{{/* The environment and mounts of a container that works on a node's data directory. */}}
+{{- define "trellis.nodeContainer" -}}
+{{ include "trellis.container" . }}
+resources: {{- toYaml .Values.resources | nindent 2 }}
+env:
+  - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+  {{- include "trellis.settingsEnv" . | trim | nindent 2 }}
+  {{- with .Values.env }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+volumeMounts:
+  - {name: data, mountPath: /var/lib/trellis}
+  - {name: config, mountPath: /etc/trellis, readOnly: true}
+  {{- if include "trellis.tlsSecret" . }}
+  - {name: tls, mountPath: /etc/trellis-tls, readOnly: true}
+  {{- end }}
+  {{- if .Values.accessSecret }}
+  - {name: access, mountPath: /etc/trellis-access, readOnly: true}
+  {{- end }}
+  {{- with .Values.volumeMounts }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end }}

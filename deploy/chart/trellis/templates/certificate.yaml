@@ -1,0 +1,14 @@
+{{- if .Values.tls.issuer.name }}
+{{- $peers := include "trellis.peerName" . }}
+# All nodes share one certificate, as servers and as clients of each other.
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {{- include "trellis.metadata" (list . (include "trellis.fullname" .)) | nindent 2 }}
+spec:
+  secretName: {{ include "trellis.tlsSecret" . }}
+  issuerRef: {name: {{ .Values.tls.issuer.name }}, kind: {{ .Values.tls.issuer.kind }}, group: cert-manager.io}
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
+  usages: [digital signature, server auth, client auth]
+  {{- $names := concat (list $peers (printf "*.%s" $peers) "localhost") (include "trellis.serviceNames" . | fromJsonArray) }}
+  dnsNames: {{- concat $names (.Values.tls.extraNames | default list) | toYaml | nindent 4 }}
+{{- end }}

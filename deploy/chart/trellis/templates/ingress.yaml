@@ -1,0 +1,25 @@
+{{- if (.Values.ingress).enabled }}
+{{- $name := include "trellis.fullname" . }}
+{{- with .Values.ingress }}
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  {{- include "trellis.metadata" (list $ $name) | nindent 2 }}
+  {{- with .annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  {{- with .className }}
+  ingressClassName: {{ . | quote }}
+  {{- end }}
+  {{- if .tlsSecret }}
+  tls:
+    - {hosts: [{{ .host | quote }}], secretName: {{ .tlsSecret | quote }}}
+  {{- end }}
+  rules:
+    - host: {{ .host | quote }}
+      http:
+        paths:
+          - {path: /, pathType: Prefix, backend: {service: {name: {{ $name }}, port: {name: api}}}}
+{{- end }}
+{{- end }}

@@ -1,0 +1,39 @@
+{{- /*
+Each pod's identity. The first three pods form the cluster, and all others join it. Unlike the settings, this is not part of
+the pod template, so that scaling restarts no pod.
+*/}}
+{{- $name := include "trellis.fullname" . }}
+{{- $address := printf "%s-%%d.%s-peers:11301" $name $name }}
+{{- $founders := ternary 1 3 (eq (int .Values.replicas) 1) }}
+{{- $members := list }}{{ $addresses := list }}
+{{- range $i := until $founders }}
+{{- $addresses = append $addresses (printf $address $i) }}
+{{- $members = append $members (printf "%s-%d=%s" $name $i (printf $address $i)) }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "trellis.metadata" (list . (printf "%s-members" $name)) | nindent 2 }}
+data:
+  {{- range $i := until 7 }}
+  {{ $name }}-{{ $i }}.toml: |
+    name = "{{ $name }}-{{ $i }}"
+    peer_address = "{{ printf $address $i }}"
+    {{ if lt $i $founders }}initial_members = {{ toJson $members }}{{ else }}join = {{ toJson $addresses }}{{ end }}
+  {{- end }}
+
+{{- /* Pods created by chart 0.1.0 read their settings from this ConfigMap. It is kept unchanged while such a pod remains. */}}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
+{{- $isMounted := false }}
+{{- range $i := until 7 }}
+{{- range dig "spec" "volumes" list (lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $i)) }}
+{{- if and (eq .name "config") (eq (dig "configMap" "name" "" .) $name) }}{{ $isMounted = true }}{{ end }}
+{{- end }}
+{{- end }}
+{{- if $isMounted }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "trellis.metadata" (list $ $name) | nindent 2 }}
+data: {{- toYaml .data | nindent 2 }}
+{{- end }}
+{{- end }}

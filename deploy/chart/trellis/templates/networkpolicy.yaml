@@ -1,0 +1,34 @@
+{{- with .Values.networkPolicy }}
+{{- if .enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {{- include "trellis.metadata" (list $ (include "trellis.fullname" $)) | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "trellis.serverSelector" $ | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        {{- range $port, $_ := include "trellis.clientPorts" $ | fromJson }}
+        - {port: {{ $port }}}
+        {{- end }}
+      {{- with .clients }}
+      from: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    - ports: [{port: peer}, {port: admin}]
+      from:
+        - podSelector:
+            matchLabels: {{- include "trellis.selector" $ | nindent 14 }}
+    {{- with $.Values.groups }}
+    - ports: [{port: peer}]
+      from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: trellis}
+            matchExpressions: [{key: app.kubernetes.io/instance, operator: In, values: {{ toJson . }}}]
+    {{- end }}
+    {{- with .admin }}
+    - ports: [{port: admin}]
+      from: {{- toYaml . | nindent 8 }}
+    {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,66 @@
+{{- /*
+Helm runs these Jobs before it changes anything, and stops if one fails. A rollback runs the hook of the revision that it
+returns to. It is often a repair, so only a loss of the quorum refuses it.
+
+They mount none of the nodes' Secrets or volumes, which the upgrade may be about to create. Image 0.1.0 lacks the commands.
+*/}}
+{{- $check := .Values.upgradeCheck | default dict }}
+{{- if and (dig "enabled" true $check) (ne (include "trellis.tag" . | splitList "@" | first) "0.1.0") }}
+{{- $restore := .Values.backup.restore }}
+{{- range $action := list "upgrade" "rollback" }}
+{{- $isUpgrade := eq $action "upgrade" }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "trellis.metadata" (list $ (include "trellis.jobName" (list $ (printf "%s-check" $action)))) | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-{{ $action }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  ttlSecondsAfterFinished: 3600
+  template:
+    metadata: {{- include "trellis.jobPodMetadata" (list $ (printf "%s-check" $action)) | nindent 6 }}
+    spec:
+      {{- include "trellis.jobPod" $ | nindent 6 }}
+      containers:
+        - name: cluster
+          {{- include "trellis.container" $ | nindent 10 }}
+          args:
+            - upgrade
+            - check
+            - --addr=http://{{ include "trellis.peerName" $ }}:11302
+            - --replicas={{ include "trellis.podCount" $ }}
+            {{- if or (not $isUpgrade) $check.allowMissingVoters $restore ($.Values.recovery).pod }}
+            - --allow-missing
+            {{- end }}
+          {{- include "trellis.smallResources" $ | nindent 10 }}
+        {{- if $isUpgrade }}
+        - name: settings
+          {{- include "trellis.container" $ | nindent 10 }}
+          args: [config, check, --skip-files, --name=check, "--peer-address={{ include "trellis.peerName" $ }}:11301"]
+          env:
+            {{- /* A value from a Secret or ConfigMap is left out, so the setting that it would replace is checked instead. */}}
+            {{- $literal := list }}
+            {{- range $.Values.env }}
+            {{- if and (hasPrefix "TRELLIS_" .name) (not .valueFrom) (not (contains "$(" (toString .value))) }}{{ $literal = append $literal . }}{{ end }}
+            {{- end }}
+            {{- $values := set (omit $.Values "env") "env" $literal }}
+            {{- include "trellis.settingsEnv" (dict "Values" $values "Release" $.Release "Chart" $.Chart) | trim | nindent 12 }}
+            {{- with $literal }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- include "trellis.smallResources" $ | nindent 10 }}
+        {{- if $restore }}
+        - name: backup
+          {{- include "trellis.container" $ | nindent 10 }}
+          args: [backup, info, {{ include "trellis.restorePath" $ | quote }}]
+          {{- include "trellis.backupReaderResources" $ | nindent 10 }}
+          volumeMounts: [{name: backups, mountPath: /backups, readOnly: true}]
+      volumes: [{name: backups, persistentVolumeClaim: {claimName: {{ $.Values.backup.claim }}}}]
+        {{- end }}
+        {{- end }}
+{{- end }}
+{{- end }}

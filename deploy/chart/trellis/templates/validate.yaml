@@ -1,0 +1,53 @@
+{{- /* Refuses combinations of values that the schema cannot explain well. Renders nothing. */}}
+{{- $name := include "trellis.fullname" . }}
+{{- $tls := .Values.tls }}
+{{- if and (or $tls.clients (ne $tls.peers "off")) (not (include "trellis.tlsSecret" .)) }}
+{{- fail "tls.peers and tls.clients need tls.secret or tls.issuer.name" }}
+{{- end }}
+{{- if and $tls.required (not $tls.clients) }}
+{{- fail "tls.required closes the plaintext client port, so it needs tls.clients=true" }}
+{{- end }}
+
+{{- $balancer := .Values.loadBalancer }}
+{{- $apiIsOpen := eq (get (include "trellis.settings" . | fromJson) "api_auth") "none" }}
+{{- range $value, $isSet := dict "ingress.enabled" (.Values.ingress).enabled "loadBalancer.api" (and $balancer.enabled $balancer.api) }}
+{{- if and $isSet (not $.Values.api.enabled) }}
+{{- fail (printf "%s needs api.enabled=true" $value) }}
+{{- end }}
+{{- if and $isSet $apiIsOpen (not $.Values.config.api_auth) }}
+{{- fail (printf "%s would publish the HTTP API without authentication: set accessSecret, or config.api_auth=none if a proxy authenticates users" $value) }}
+{{- end }}
+{{- end }}
+{{- if and (.Values.ingress).enabled (not .Values.ingress.host) }}
+{{- fail "ingress.enabled needs ingress.host" }}
+{{- end }}
+
+{{- with .Values.recovery }}
+{{- if ne (empty .pod) (empty .cluster) }}
+{{- fail "set or clear recovery.pod and recovery.cluster together" }}
+{{- end }}
+{{- if .pod }}
+{{- if $.Values.backup.restore }}
+{{- fail "backup.restore and recovery.pod cannot be set together" }}
+{{- end }}
+{{- if not (regexMatch (printf "^%s-[0-2]$" (regexQuoteMeta $name)) .pod) }}
+{{- fail (printf "recovery.pod is %q, but must be %s-0, %s-1 or %s-2" .pod $name $name $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* Chart 0.1.0 let pods share fewer than three machines. Under the stricter rule, their rollout would stall. */}}
+{{- if and (eq .Values.spread.machines "DoNotSchedule") (gt (include "trellis.podCount" . | int) 1) }}
+{{- range dig "spec" "template" "spec" "topologySpreadConstraints" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- if and (eq .topologyKey "kubernetes.io/hostname") (eq .whenUnsatisfiable "DoNotSchedule") (not .minDomains) }}
+{{- $machines := list }}
+{{- range $i := until (int $.Values.replicas) }}
+{{- $machines = append $machines (dig "spec" "nodeName" "" (lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $i))) }}
+{{- end }}
+{{- $machines = compact $machines }}
+{{- if lt (len (uniq $machines)) (min 3 (len $machines)) }}
+{{- fail (printf "the pods run on %s, but this chart requires three machines by default: add --set spread.machines=ScheduleAnyway to keep sharing machines" (join ", " $machines)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
