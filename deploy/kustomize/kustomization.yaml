@@ -1,8 +1,10 @@
-# The chart's objects with its default values, for those who don't use Helm:
+# The chart's objects with its default values, for use without Helm. In an overlay:
 #
-#   resources: [github.com/…/deploy/kustomize?ref=v0.1.0]     or a copy of this folder
+#   resources: [path/to/deploy/kustomize]
 #   namespace: jobs
-#   images: [{name: trellis, newName: registry.example/trellis, newTag: 0.1.0}]
+#   images: [{name: trellis, newName: registry.example/trellis, newTag: 0.2.0}]
 #
-# After a change of the ConfigMap: kubectl rollout restart statefulset/trellis
+# To change a setting, patch the TRELLIS_* variables of the container `trellis`. Unlike Helm, Kustomize runs no checks
+# before an upgrade.
 resources: [trellis.yaml]
+configurations: [names.yaml]

@@ -4,20 +4,20 @@
   check.py            the chart against every Kubernetes it promises, alerts, dashboard, balancer
   check.py --write    also writes deploy/kustomize anew, which is rendered from the chart
 """
+import contextlib
 import json
 import re
-import shutil
 import subprocess
 import sys
-from pathlib import Path
+import tempfile
 
 import kubernetes_validate
 import yaml
 
-DEPLOY = Path(__file__).resolve().parent.parent
-CHART = DEPLOY / "chart/trellis"
+from kustomize_base import kustomize_base
+from rendering import CHART, DEPLOY, HELM, RefusedError, render
+
 KUSTOMIZE = DEPLOY / "kustomize/trellis.yaml"
-HELM = shutil.which("helm") or Path(sys.executable).with_name("helm")  # where install.sh puts it
 OLDEST = 28  # 1.28, as kubeVersion in Chart.yaml
 
 EVERYTHING = {
@@ -36,6 +36,10 @@ EVERYTHING = {
     "tolerations": [{"key": "queue", "operator": "Exists"}], "priorityClassName": "high",
     "affinity": {"nodeAffinity": {}}, "env": [{"name": "RUST_BACKTRACE", "value": "1"}],
     "volumes": [{"name": "more", "emptyDir": {}}], "volumeMounts": [{"name": "more", "mountPath": "/more"}],
+    "ingress": {"enabled": True, "className": "nginx", "host": "queues.example.com", "tlsSecret": "web", "annotations": {"a/b": "c"}},
+    "service": {"type": "NodePort", "ipFamilyPolicy": "PreferDualStack"}, "ipv6": True, "commonLabels": {"a/b": "c"}, "jobAnnotations": {"a/b": "c"},
+    "extraInitContainers": [{"name": "first", "image": "first"}], "extraContainers": [{"name": "sidecar", "image": "sidecar"}],
+    "extraObjects": ["{apiVersion: v1, kind: ConfigMap, metadata: {name: {{ .Release.Name }}-extra}}"],
 }
 REFUSED = [{"replicas": 4}, {"replica": 3}, {"config": {"name": "a"}}, {"storage": {"size": "much"}}, {"image": {"digest": "latest"}},
            {"config": {"admin_tls": "required"}}, {"tls": {"peers": "both"}}, {"backup": {"schedule": "0 3 * * *"}}, {"backup": {"claim": "backups", "schedule": "daily"}}]
@@ -47,29 +51,14 @@ def problem(text):
     problems.append(text)
 
 
-def helm(*words, stdin=None):
-    return subprocess.run([HELM, *words], input=stdin, text=True, capture_output=True, timeout=60)
-
-
-def render(values):
-    """The manifests, one after the other: the file that each comes from, and its text. None if the chart refuses the values."""
-    done = helm("template", "trellis", CHART, "--namespace=jobs", "--values=-", stdin=json.dumps(values))
-    if done.returncode:
-        return None
-    parts = re.split(r"^---\n# Source: trellis/templates/(.*)\n", done.stdout, flags=re.M)[1:]
-    return list(zip(parts[::2], parts[1::2], strict=True))
-
-
 def check_chart():
     run(HELM, "lint", "--strict", CHART)
     newest = int(kubernetes_validate.latest_version().split(".")[1])
     versions = [f"1.{minor}" for minor in range(OLDEST, newest + 1)]
     restoring = {**EVERYTHING, "backup": {"claim": "backups", "restore": "trellis-20261222T030000Z.trellis"}}
-    for values in ({}, {"replicas": 1}, restoring, EVERYTHING):
-        rendered = render(values)
-        if rendered is None:
-            problem(f"the chart refuses {values}")
-        for found in (yaml.safe_load(text) for _, text in rendered or []):
+    recovering = {"recovery": {"pod": "trellis-1", "cluster": "0123456789abcdef"}}
+    for values in ({}, {"replicas": 1}, restoring, recovering, EVERYTHING):
+        for found in render(values).values():
             if found["apiVersion"].startswith(("monitoring.coreos.com/", "cert-manager.io/")):
                 continue  # other operators'; no schema of Kubernetes has them
             for version in versions:
@@ -78,22 +67,16 @@ def check_chart():
                 except kubernetes_validate.ValidationError as error:
                     problem(f"Kubernetes {version}: {found['kind']} {found['metadata']['name']}: {error.message}")
     for values in REFUSED:
-        if render(values) is not None:
+        with contextlib.suppress(RefusedError):
+            render(values)
             problem(f"the chart's schema accepts {values}")
     print(f"chart: valid for Kubernetes {versions[0]} to {versions[-1]}")
 
 
-def check_restarts():
-    """What changes the settings of nodes changes their pods, too: a node reads its settings when it starts."""
-    def parts(values):
-        rendered = dict(render(values))
-        settings, pods = (yaml.safe_load(rendered[name]) for name in ("config.yaml", "statefulset.yaml"))
-        return settings["data"], pods["spec"]["template"]
-    settings, pods = parts(EVERYTHING)
-    for name in EVERYTHING.keys() - {"replicas"}:  # those who form a cluster need to know it only then
-        others, other_pods = parts({key: value for key, value in EVERYTHING.items() if key != name})
-        if settings != others and pods == other_pods:
-            problem(f"a change of {name} changes the nodes' settings, and restarts no pod")
+def check_python():
+    with tempfile.TemporaryDirectory() as cache:
+        for words in ("ruff check --no-cache", "ruff format --check --no-cache", f"mypy --cache-dir={cache}", "unittest test_chart"):
+            run(sys.executable, "-m", *words.split(), cwd=DEPLOY / "tests")
 
 
 def check_versions():
@@ -107,12 +90,7 @@ def check_versions():
 
 
 def check_kustomize(write):
-    wanted = ("guards.yaml", "config.yaml", "services.yaml", "statefulset.yaml")
-    parts = [text.strip() for name, text in render({}) if name in wanted]
-    lines = "\n---\n".join(parts).splitlines()
-    helms = ("app.kubernetes.io/managed-by:", "helm.sh/chart:", "checksum/config:", "annotations:")
-    text = "# Rendered from deploy/chart by deploy/tests/check.py --write; never edited by hand.\n"
-    text += "\n".join(line for line in lines if not line.strip().startswith(helms)) + "\n"
+    text = kustomize_base()
     if write:
         KUSTOMIZE.write_text(text)
     elif not KUSTOMIZE.exists() or KUSTOMIZE.read_text() != text:
@@ -138,8 +116,8 @@ def check_monitoring():
                 problem(f"{rule['alert']} has no page {page}")
 
 
-def run(*command, stdin=None):
-    done = subprocess.run([str(word) for word in command], input=stdin, text=True, capture_output=True, timeout=60)
+def run(*command, stdin=None, cwd=None):
+    done = subprocess.run([str(word) for word in command], input=stdin, text=True, capture_output=True, timeout=300, cwd=cwd)
     if done.returncode:
         problem(f"{' '.join(map(str, command))}: {(done.stdout + done.stderr).strip()}")
 
@@ -148,7 +126,7 @@ def main():
     check_versions()
     check_kustomize("--write" in sys.argv[1:])
     check_chart()
-    check_restarts()
+    check_python()
     check_monitoring()
     run("haproxy", "-c", "-q", "-f", DEPLOY / "compose/haproxy.cfg")
     for text in problems:

@@ -1,337 +1,136 @@
 #!/usr/bin/env python3
-"""The chart on a real Kubernetes, with clients at work while things go wrong. `make k8s-check` runs it.
+"""Tests the chart on a real Kubernetes cluster. `make k8s-check` runs it.
 
-It needs kubectl, helm, three machines, and an image that they can pull. All it makes is in one namespace, and gone afterwards.
-Settings are variables of the environment:
+It needs kubectl, Helm 3.18 or later, openssl, and three machines that can pull the images. Use a test cluster: the tests
+cordon and drain machines. They create namespaces, and delete them afterwards. Environment variables:
 
-  IMAGE         the image, registry.example/trellis:0.1.0
-  CLIENT_IMAGE  an image with python3, for the clients
-  TEST_IMAGE    one with a shell, nc and wget, for `helm test`
-  HELM          what to call instead of helm
-  ON            what to put before kubectl and helm, if they reach the cluster only so
-  STORIES       some of the stories below, by name, instead of all
-  POWER_OFF     a command that cuts a machine's power, with {node} or {n} (its number) in it; without it that story is left out
-  POWER_ON      and one that switches it on again
+  IMAGE         the image to test, such as registry.example/trellis:0.2.0
+  OLD_IMAGE     the previous release's image; needed for the upgrades from it
+  CLIENT_IMAGE  an image with python3
+  TEST_IMAGE    an image with sh, nc and wget
+  CLIENTS       the number of producers, and of workers, on each queue (2)
+  STORIES       the names of the tests to run, instead of all
+  POWER_OFF     a command that switches off the machine {node}, or number {n}; needed for power_cut
+  POWER_ON      a command that switches it on again
   VALUES        more arguments for `helm install`
+  HELM          the command to use instead of helm
+  ON            a prefix for kubectl and helm commands
+  NAMESPACE     the prefix of the namespaces (trellis-check)
+  KEEP          if set, the namespaces are not deleted
 """
-import collections
-import contextlib
-import json
+
+import functools
 import os
-import re
-import shlex
-import subprocess
 import sys
-import threading
 import time
-from pathlib import Path
+from collections.abc import Callable
 
-HERE = Path(__file__).resolve().parent
-CHART = HERE.parent / "chart/trellis"
+from k8s import changes, disasters, failures, installations, previous
+from k8s.clients import Load, start_loads
+from k8s.commands import CheckError
+from k8s.release import Release, namespace
+
+Test = Callable[[Release], None]
+
 NAMESPACE = os.environ.get("NAMESPACE", "trellis-check")
-CLIENT_IMAGE = os.environ.get("CLIENT_IMAGE", "docker.io/library/python:3.13-alpine")
-NAME = "trellis"
+
+# These share one release. The value is the longest acceptable pause in seconds; None where an outage is expected.
+UNDER_LOAD: dict[Test, float | None] = {
+    failures.follower_dies: 15,
+    failures.leader_dies: 15,
+    failures.leader_stops: 8,
+    failures.all_die: None,
+    changes.upgrade: 8,
+    changes.misspelt_setting: 8,
+    changes.too_few_replicas: 8,
+    changes.upgrade_with_one_away: 8,
+    failures.volume_lost: 15,
+    failures.machine_emptied: 8,
+    changes.scaled: 8,
+    failures.power_cut: 45,  # clients of the dead machine wait for their own timeout of 30 s
+    failures.majority_away: None,
+    changes.tls_under_load: 8,
+    changes.installed_again: None,
+}
+STANDALONE: list[Test] = [
+    installations.two_machines,
+    installations.api_locked,
+    installations.subchart,
+    installations.kustomized,
+    disasters.restore,
+    disasters.restore_from_outside,
+    disasters.recovery,
+    previous.from_previous_release,
+    previous.from_two_machines,
+]
+NEEDS: dict[Test, str] = {
+    failures.power_cut: "POWER_OFF",
+    previous.from_previous_release: "OLD_IMAGE",
+    previous.from_two_machines: "OLD_IMAGE",
+}
 
 
-def run(*words, check=True, stdin=None, seconds=600):
-    command = [*shlex.split(os.environ.get("ON", "")), *map(str, words)]
-    done = subprocess.run(command, input=stdin, text=True, capture_output=True, timeout=seconds)
-    if check and done.returncode:
-        raise SystemExit(f"{shlex.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
-    return done.stdout
-
-
-def helm(*words, **options):
-    return run(*shlex.split(os.environ.get("HELM", "helm")), *words, f"--namespace={NAMESPACE}", **options)
-
-
-def kubectl(*words, **options):
-    return run("kubectl", f"--namespace={NAMESPACE}", *words, **options)
-
-
-def wait(what, look, seconds=300):
-    """Looks until it is so; at the end says what it saw last."""
-    begin = time.monotonic()
-    while not (seen := look())[0]:
-        if time.monotonic() - begin > seconds:
-            raise SystemExit(f"waited {seconds} s for {what}; last seen: {seen[1]}")
-        time.sleep(0.5)
-    return time.monotonic() - begin
-
-
-# The cluster as it is
-
-def pods():
-    found = json.loads(kubectl("get", "pods", "--selector=app.kubernetes.io/component=server", "--output=json"))["items"]
-    return {pod["metadata"]["name"]: pod for pod in found}
-
-
-def is_ready(pod):
-    conditions = pod["status"].get("conditions", [])
-    return "deletionTimestamp" not in pod["metadata"] and any(c["type"] == "Ready" and c["status"] == "True" for c in conditions)
-
-
-def members():
-    """By name; from the first node that answers."""
-    for name in pods():
-        said = kubectl("exec", name, "--", "/trellis", "member", "list", "--json", check=False)
-        if said:
-            return {member["name"]: member for member in json.loads(said)["members"]}
-    return {}
-
-
-def leader():
-    for name in pods():
-        if said := kubectl("exec", name, "--", "/trellis", "status", "--json", check=False):
-            if json.loads(said)["leads"]:
-                return name
-    raise SystemExit("nobody leads")
-
-
-def wait_whole(count=3):
-    """So many pods are ready, and so many members vote and are present: no more, no less."""
-    def look():
-        ready = sorted(name for name, pod in pods().items() if is_ready(pod))
-        if len(ready) != count:
-            return False, f"ready: {ready}"
-        known = members()
-        voters = sorted(name for name, member in known.items() if member["voter"] and member["present"])
-        return voters == ready and len(known) == count, f"ready: {ready}, voters: {voters}, members: {sorted(known)}"
-    return wait(f"{count} nodes that are whole", look)
-
-
-# Clients
-
-class Load:
-    """What the clients saw, line by line (load/load.py)."""
-
-    def __init__(self):
-        self.lines = []
-        script = (HERE / "load/load.py").read_text()
-        secure = {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True, "capabilities": {"drop": ["ALL"]}}
-        container = {"name": "load", "image": CLIENT_IMAGE, "imagePullPolicy": "IfNotPresent", "securityContext": secure,
-                     "command": ["python3", "-u", "/load/load.py", f"{NAME}:11300"],
-                     "volumeMounts": [{"name": "load", "mountPath": "/load"}]}
-        user = {"runAsNonRoot": True, "runAsUser": 65532, "seccompProfile": {"type": "RuntimeDefault"}}
-        objects = [
-            {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "load"}, "data": {"load.py": script}},
-            {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "load"}, "spec": {
-                "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "securityContext": user, "containers": [container],
-                "volumes": [{"name": "load", "configMap": {"name": "load"}}]}}]
-        kubectl("apply", "--filename=-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
-        kubectl("wait", "pod/load", "--for=condition=Ready", "--timeout=120s")
-        command = [*shlex.split(os.environ.get("ON", "")), "kubectl", f"--namespace={NAMESPACE}", "logs", "--follow", "load"]
-        self.following = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-        self.reader = threading.Thread(target=self._read, daemon=True)
-        self.reader.start()
-
-    def _read(self):
-        for line in self.following.stdout:
-            at, what, *rest = line.split()
-            self.lines.append((float(at), what, rest))
-
-    def seen(self, since):
-        """What happened after that many lines: acknowledged puts, the longest pause of one producer, errors."""
-        last, pause, errors, puts = {}, 0.0, collections.Counter(), 0
-        for number, (at, what, rest) in enumerate(list(self.lines)):
-            if what == "put":
-                producer = rest[0].rsplit("-", 1)[0]
-                if number >= since:
-                    pause = max(pause, at - last.get(producer, at))
-                    puts += 1
-                last[producer] = at
-            elif what == "error" and number >= since:
-                errors[" ".join(rest)] += 1
-        return puts, pause, errors
-
-    def finish(self):
-        """Producers stop, workers empty the queue; what was acknowledged and never came."""
-        kubectl("exec", "load", "--", "python3", "-c", "import os; os.kill(1, 15)")
-        self.following.wait(timeout=300)
-        self.reader.join()
-        put = {rest[0] for _, what, rest in self.lines if what == "put"}
-        got = collections.Counter(rest[0] for _, what, rest in self.lines if what == "got")
-        return len(put), sorted(put - got.keys()), sum(count - 1 for count in got.values())
-
-
-# The stories. Each ends when the cluster is whole again.
-
-def follower_dies():
-    victim = next(name for name in pods() if name != leader())
-    kubectl("delete", "pod", victim, "--grace-period=0", "--force")
-    wait_whole()
-
-
-def leader_dies():
-    kubectl("delete", "pod", leader(), "--grace-period=0", "--force")
-    wait_whole()
-
-
-def leader_stops():
-    kubectl("delete", "pod", leader())
-    wait_whole()
-
-
-def all_die():
-    kubectl("delete", "pods", "--selector=app.kubernetes.io/component=server", "--grace-period=0", "--force")
-    wait_whole()
-
-
-def upgrade():
-    """A rolling update, as a new image or configuration makes it."""
-    helm_upgrade("--set", f"podAnnotations.round={time.time():.0f}s")
-    kubectl("rollout", "status", f"statefulset/{NAME}", "--timeout=600s")
-    wait_whole()
-
-
-def volume_lost(victim=f"{NAME}-0"):
-    """Of the node that would form a new cluster, if any did."""
-    kubectl("delete", "pvc", f"data-{victim}", "--wait=false")
-    kubectl("delete", "pod", victim, "--grace-period=0", "--force")
-    wait_whole()
-
-
-def machine_emptied():
-    """Also of two at once: the second has to wait."""
-    first, second = (pods()[f"{NAME}-{i}"]["spec"]["nodeName"] for i in (0, 1))
+def passes(name: str, action: Callable[[], None]) -> bool:
+    print(name, flush=True)
+    start = time.monotonic()
     try:
-        kubectl("drain", first, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--pod-selector=app.kubernetes.io/name=trellis",
-                "--timeout=300s")
-        if first != second:
-            refused = run("kubectl", "drain", second, "--ignore-daemonsets", "--pod-selector=app.kubernetes.io/name=trellis",
-                          "--timeout=10s", check=False)
-            standing = [name for name, pod in pods().items() if is_ready(pod)]
-            if len(standing) < 2:
-                raise SystemExit(f"two machines could be emptied at once: {refused}")
-    finally:
-        kubectl("uncordon", first)
-        kubectl("uncordon", second)
-    wait_whole()
+        action()
+    except CheckError as error:
+        print(f"  FAILED: {error}", flush=True)
+        return False
+    print(f"  ok, {time.monotonic() - start:.0f} s", flush=True)
+    return True
 
 
-def scaled():
-    """3 → 5 → 3 → 5 → 3. The second time the new nodes find the volumes of those that were removed, and then their pods go first."""
-    steps = [lambda: kubectl("exec", f"{NAME}-0", "--", "/trellis", "scale", "--to", "3"), lambda: helm_upgrade("--set", "replicas=3")]
-    for order in (steps, reversed(steps)):
-        helm_upgrade("--set", "replicas=5")
-        wait_whole(5)
-        for step in order:
-            step()
-        wait_whole(3)
+def run_measured(test: Test, release: Release, loads: list[Load]) -> None:
+    test(release)
+    for load in loads:
+        print(f"  {load.report(UNDER_LOAD[test])}")
 
 
-@contextlib.contextmanager
-def kept_away(*names):
-    """Pods that are gone, and find no machine before the end of this."""
-    machines = {pod["spec"]["nodeName"] for pod in pods().values()}  # all: one whose pod stops would take another
-    kubectl("cordon", *machines)
-    try:
-        kubectl("delete", "pods", *names, "--grace-period=0", "--force")
-        yield
-    finally:
-        kubectl("uncordon", *machines)
+def run_under_load(tests: list[Test]) -> None:
+    with namespace(NAMESPACE) as release:
+        release.install("api.enabled=true")
+        release.wait_healthy()
+        release.helm("test", "trellis")
+        loads = start_loads(release)
+        failed = [test.__name__ for test in tests if not passes(test.__name__, functools.partial(run_measured, test, release, loads))]
+        for load in loads:
+            print(load.finish())
+        if failed:
+            raise CheckError(", ".join(failed))
 
 
-def upgrade_with_one_away():
-    """The next one has to wait for it, or nobody could work."""
-    def available():
-        count = json.loads(kubectl("get", "statefulset", NAME, "--output=json"))["status"].get("availableReplicas", 0)
-        return count == 3, count
-
-    wait("three pods that have been ready for minReadySeconds", available)  # others are replaced all at once
-    away = f"{NAME}-0"
-    with kept_away(away):
-        wait(f"{away} to be missed", lambda: (not members().get(away, {"present": True})["present"], "present"))
-        helm_upgrade("--set", f"podAnnotations.round={time.time():.0f}s")
-        time.sleep(20)
-    kubectl("rollout", "status", f"statefulset/{NAME}", "--timeout=600s")
-    wait_whole()
+def run_standalone(test: Test) -> None:
+    with namespace(f"{NAMESPACE}-{test.__name__.replace('_', '-')}") as release:
+        test(release)
 
 
-def majority_away():
-    """For longer than a liveness probe bears a dead process. A new start would not help the third."""
-    def restarts():
-        return pods()[f"{NAME}-2"]["status"]["containerStatuses"][0]["restartCount"]
-
-    before = restarts()
-    with kept_away(f"{NAME}-0", f"{NAME}-1"):
-        time.sleep(80)
-        if restarts() > before:
-            raise SystemExit(f"{NAME}-2 was started again for want of a majority")
-    wait_whole()
-
-
-def power_cut():
-    """The machine of the leader, but not that of the clients."""
-    clients = json.loads(kubectl("get", "pod", "load", "--output=json"))["spec"]["nodeName"]
-    while (node := pods()[leader()]["spec"]["nodeName"]) == clients:
-        leader_stops()
-    at = {"node": node, "n": re.sub(r"\D", "", node)}
-    subprocess.run(shlex.split(os.environ["POWER_OFF"].format(**at)), check=True)
-    wait("two nodes that go on", lambda: (sum(map(is_ready, pods().values())) == 2, list(pods())))
-    time.sleep(5)  # of work without the third
-    subprocess.run(shlex.split(os.environ["POWER_ON"].format(**at)), check=True)
-    wait_whole()
-
-
-def installed_again():
-    """Without the release the volumes stay, and the next one of that name has their jobs."""
-    helm("uninstall", NAME, "--wait")
-    install()
-    wait_whole()
-
-
-STORIES = [follower_dies, leader_dies, leader_stops, all_die, upgrade, volume_lost, machine_emptied, scaled, power_cut, upgrade_with_one_away,
-           majority_away, installed_again]
-
-
-def install():
-    repository, _, tag = os.environ["IMAGE"].rpartition(":")
-    helm("install", NAME, CHART, f"--set=image.repository={repository},image.tag={tag}",
-        f"--set=testImage={os.environ.get('TEST_IMAGE', 'docker.io/library/busybox:1.37')}", *shlex.split(os.environ.get("VALUES", "")))
-
-
-def helm_upgrade(*values):
-    helm("upgrade", NAME, CHART, "--reuse-values", *values)
-
-
-def main():
-    if not os.environ.get("IMAGE"):
-        sys.exit(__doc__.strip())
-    wanted = os.environ.get("STORIES", "").split() or [story.__name__ for story in STORIES]
-    if unknown := set(wanted) - {story.__name__ for story in STORIES}:
-        sys.exit(f"no such story: {', '.join(unknown)}; there are {', '.join(story.__name__ for story in STORIES)}")
-    run("kubectl", "create", "namespace", NAMESPACE)
-    run("kubectl", "label", "namespace", NAMESPACE, "pod-security.kubernetes.io/enforce=restricted")
-    try:
-        begin = time.monotonic()
-        install()
-        wait_whole()
-        print(f"installed, and whole after {time.monotonic() - begin:.1f} s", flush=True)
-        helm("test", NAME)
-        load = Load()
-        time.sleep(3)
-        print(f"{'story':21} {'seconds':>8} {'puts':>7} {'longest pause':>14}  errors that clients saw", flush=True)
-        for story in STORIES:
-            if story.__name__ not in wanted or story is power_cut and "POWER_OFF" not in os.environ:
-                continue
-            since, begin = len(load.lines), time.monotonic()
-            story()
-            took = time.monotonic() - begin
-            time.sleep(2)  # so that the clients' last pause ends within its story
-            puts, pause, errors = load.seen(since)
-            told = ", ".join(f"{count} × {what}" for what, count in errors.most_common()) or "none"
-            print(f"{story.__name__:21} {took:8.1f} {puts:7} {pause:12.2f} s  {told}", flush=True)
-        puts, lost, again = load.finish()
-        print(f"{puts} jobs were acknowledged; lost: {len(lost)}; worked on again: {again}")
-        if lost:
-            sys.exit(f"lost: {' '.join(lost[:20])}")
-    finally:
-        if os.environ.get("KEEP"):
-            print(f"KEEP is set: namespace {NAMESPACE} stays")
+def selected_tests() -> list[Test]:
+    known = {test.__name__: test for test in (*UNDER_LOAD, *STANDALONE)}
+    names = os.environ.get("STORIES", "").split() or list(known)
+    if unknown := set(names) - set(known):
+        sys.exit(f"unknown test: {', '.join(unknown)}; the tests are {', '.join(known)}")
+    tests = []
+    for test in map(known.__getitem__, names):
+        if test in NEEDS and not os.environ.get(NEEDS[test]):
+            print(f"{test.__name__}: SKIPPED, because {NEEDS[test]} is not set")
         else:
-            helm("uninstall", NAME, check=False)
-            run("kubectl", "delete", "namespace", NAMESPACE, "--wait=false", check=False)
+            tests.append(test)
+    return tests
 
 
-main()
+def main() -> None:
+    if not os.environ.get("IMAGE"):
+        sys.exit(__doc__)
+    tests = selected_tests()
+    runs = {test.__name__: functools.partial(run_standalone, test) for test in tests if test in STANDALONE}
+    if shared := [test for test in tests if test in UNDER_LOAD]:
+        runs["tests under load"] = functools.partial(run_under_load, shared)
+    if failed := [name for name, action in runs.items() if not passes(name, action)]:
+        sys.exit(f"failed: {', '.join(failed)}")
+    print(f"all {len(tests)} tests passed")
+
+
+if __name__ == "__main__":
+    main()

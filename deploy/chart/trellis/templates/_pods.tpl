@@ -68,6 +68,14 @@ resources: {{- toYaml .Values.resources | nindent 2 }}
 env:
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   {{- include "trellis.settingsEnv" . | trim | nindent 2 }}
+  {{- if and .Values.api.enabled .Values.tls.required }}
+  {{- /* For queue commands that are run with kubectl exec. */}}
+  {{- range $name, $value := dict "TRELLIS_API" "https://localhost:11303" "TRELLIS_CA" "/etc/trellis-tls/ca.crt" }}
+  {{- if not (has $name (include "trellis.envNames" $ | fromJsonArray)) }}
+  - {name: {{ $name }}, value: {{ quote $value }}}
+  {{- end }}
+  {{- end }}
+  {{- end }}
   {{- with .Values.env }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

@@ -41,13 +41,19 @@
 {{- toJson $settings }}
 {{- end }}
 
+{{/* The names of the variables in `env`, as a JSON list. */}}
+{{- define "trellis.envNames" -}}
+{{- $names := list }}
+{{- range .Values.env }}{{ $names = append $names .name }}{{ end }}
+{{- toJson $names }}
+{{- end }}
+
 {{/*
 The settings as environment variables. As part of the pod template they change with the pod, so a pod that restarts during a
 rollout keeps the settings of its own revision. A variable of the same name in `env` replaces a setting.
 */}}
 {{- define "trellis.settingsEnv" -}}
-{{- $replaced := list }}
-{{- range .Values.env }}{{ $replaced = append $replaced .name }}{{ end }}
+{{- $replaced := include "trellis.envNames" . | fromJsonArray }}
 {{- range $key, $value := include "trellis.settings" . | fromJson }}
 {{- $variable := printf "TRELLIS_%s" (upper $key) }}
 {{- if kindIs "slice" $value }}{{ $value = join "," $value }}

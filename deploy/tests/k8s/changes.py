@@ -1,0 +1,73 @@
+"""Changes to a running release. Each test runs under load, and ends with a healthy cluster of three."""
+
+import time
+
+from .commands import expect, run, wait
+from .credentials import create_certificates
+from .release import CHART, Release
+
+
+def upgrade(release: Release) -> None:
+    release.wait_rollout()
+    release.upgrade(f"podAnnotations.round={time.time():.0f}s")
+    release.wait_rollout()
+
+
+def misspelt_setting(release: Release) -> None:
+    """The schema refuses a wrong name, and the hook a wrong value."""
+    release.expect_refused_upgrade("config.log_fromat=json", "log_fromat")
+    release.expect_refused_upgrade("config.log_format=jsno", "jsno")
+
+
+def too_few_replicas(release: Release) -> None:
+    release.expect_refused_upgrade("replicas=1", "scale --to 1")
+    release.expect_refused_upgrade("replicas=1,upgradeCheck.allowMissingVoters=true", "scale --to 1")
+
+
+def upgrade_with_one_away(release: Release) -> None:
+    with release.kept_down("trellis-0"):
+        wait("trellis-0 to be missed", lambda: (not release.members().get("trellis-0", {"present": True})["present"], "present"))
+        release.expect_refused_upgrade("podAnnotations.refused=yes", "trellis-0")
+        release.upgrade("upgradeCheck.allowMissingVoters=true")
+    release.wait_healthy()
+    release.upgrade("upgradeCheck.allowMissingVoters=false")
+
+
+def scaled(release: Release) -> None:
+    """Scales 3, 5, 3 twice. The second time, the new pods find removed nodes' volumes, and pods are removed before members."""
+    before = release.pods()["trellis-0"]["metadata"]["uid"]
+    release.upgrade("replicas=5")
+    release.wait_healthy(5)
+    release.trellis("trellis-0", "scale", "--to=3")
+    release.upgrade("replicas=3")
+    wait("the removed pods to stop", lambda: (len(pods := release.pods()) == 3, list(pods)))
+    release.upgrade("replicas=5")
+    release.wait_healthy(5)
+    release.upgrade("replicas=3")
+    wait("the removed pods to stop", lambda: (len(pods := release.pods()) == 3, list(pods)))
+    release.trellis("trellis-0", "scale", "--to=3")
+    release.wait_healthy()
+    expect(release.pods()["trellis-0"]["metadata"]["uid"] == before, "scaling restarted trellis-0")
+
+
+def tls_under_load(release: Release) -> None:
+    """Starts with a canary. A pod that restarts meanwhile has no certificates, so it must keep its old settings."""
+    create_certificates(release)
+    release.wait_rollout()
+    release.upgrade("partition=2,tls.secret=tls,tls.clients=true,tls.peers=both")
+    release.wait_rollout()
+    release.kill("trellis-0")
+    release.wait_rollout()
+    for values in ("partition=0", "tls.peers=required"):
+        release.upgrade(values)
+        release.wait_rollout()
+
+
+def installed_again(release: Release) -> None:
+    """When all pods stop, none may wait for a majority, even if one is already down. The volumes keep the jobs."""
+    values = release.helm("get", "values", "trellis", "--output=json")
+    with release.kept_down("trellis-0"):
+        release.helm("uninstall", "trellis")
+        wait("all pods to stop", lambda: (not (pods := release.pods()), list(pods)), seconds=60)
+    run(*release.helm_line("install", "trellis", CHART, "--values=-"), stdin=values)
+    release.wait_healthy()

@@ -1,0 +1,108 @@
+"""Clients that run in pods of the release's namespace."""
+
+import collections
+import itertools
+import json
+import os
+import subprocess
+import threading
+from pathlib import Path
+from typing import Any
+
+from .commands import command, expect, wait
+from .release import DEPLOY, Release
+
+SCRIPTS = DEPLOY / "tests/load"
+
+
+def start_pod(release: Release, name: str, script: Path, *arguments: str) -> None:
+    """Runs Python with these arguments. The script is in /scripts."""
+    release.create("ConfigMap", name, data={script.name: script.read_text()})
+    container = {
+        "image": os.environ.get("CLIENT_IMAGE", "docker.io/library/python:3.13-alpine"),
+        "command": ["python3", "-u", *arguments],
+        "volumeMounts": [{"name": "scripts", "mountPath": "/scripts"}],
+    }
+    release.create_pod(name, container, volumes=[{"name": "scripts", "configMap": {"name": name}}])
+    release.kubectl("wait", f"pod/{name}", "--for=condition=Ready", "--timeout=180s")
+
+
+class Client:
+    """Sends single requests through load/probe.py."""
+
+    def __init__(self, release: Release, host: str = "trellis") -> None:
+        self.release = release
+        self.host = host
+        self.jobs: dict[str, str] = {}
+        start_pod(release, "client", SCRIPTS / "probe.py", "-c", "import signal; signal.pause()")
+
+    def call(self, action: str, **arguments: object) -> Any:
+        words = ("exec", "--stdin", "client", "--", "python3", "/scripts/probe.py", action)
+        return json.loads(self.release.kubectl(*words, stdin=json.dumps(arguments)))
+
+    def put_jobs(self) -> None:
+        self.jobs |= self.call("put", host=self.host, count=50)
+
+    def expect_jobs(self) -> None:
+        missing = self.call("missing", host=self.host, jobs=self.jobs)
+        expect(self.jobs and not missing, f"{len(missing)} of {len(self.jobs)} acknowledged jobs are missing")
+
+
+class Load:
+    """Producers and workers. The script prints one line for each put, delivery and error."""
+
+    def __init__(self, release: Release, name: str, script: str, port: int) -> None:
+        self.release = release
+        self.name = name
+        self.events: list[tuple[float, str, list[str]]] = []
+        self.reported = 0
+        clients = os.environ.get("CLIENTS", "2")
+        start_pod(release, name, SCRIPTS / script, f"/scripts/{script}", f"trellis:{port}", clients, clients)
+        self.reader = threading.Thread(target=self._follow, daemon=True)
+        self.reader.start()
+        self.wait_for_puts()
+
+    def _follow(self) -> None:
+        line = command(*self.release.kubectl_line("logs", "--follow", self.name))
+        with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as logs:
+            for at, kind, *rest in map(str.split, logs.stdout or []):
+                self.events.append((float(at), kind, rest))
+
+    def wait_for_puts(self) -> None:
+        """Waits for new puts, so that a pause is counted in the test that caused it."""
+        seen = len(self.events)
+
+        def probe() -> tuple[bool, object]:
+            return sum(kind == "put" for _, kind, _ in self.events[seen:]) >= 20, self.events[-3:]
+
+        wait(f"puts by {self.name}", probe)
+
+    def report(self, pause_max: float | None) -> str:
+        """Describes what happened since the last report. A pause is a time in which no producer got an acknowledgement."""
+        self.wait_for_puts()
+        earlier, recent = self.events[: self.reported], self.events[self.reported :]
+        self.reported += len(recent)
+        puts = sorted(at for at, kind, _ in recent if kind == "put")
+        times = [at for at, kind, _ in earlier if kind == "put"][-1:] + puts
+        pause = max(after - before for before, after in itertools.pairwise(times))
+        errors = collections.Counter(" ".join(rest) for _, kind, rest in recent if kind == "error")
+        listed = ", ".join(f"{count} {error}" for error, count in errors.most_common()) or "none"
+        report = f"{self.name}: {len(puts)} puts, longest pause {pause:.1f} s, errors: {listed}"
+        expect(pause_max is None or pause <= pause_max, f"expected a pause of at most {pause_max} s; {report}")
+        return report
+
+    def finish(self) -> str:
+        """Stops the producers and lets the workers empty the queue. Every acknowledged job must have been delivered."""
+        self.release.kubectl("exec", self.name, "--", "python3", "-c", "import os; os.kill(1, 15)")
+        self.release.kubectl("wait", f"pod/{self.name}", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=300s")
+        self.reader.join()
+        put = {rest[0] for _, kind, rest in self.events if kind == "put"}
+        delivered = collections.Counter(rest[0] for _, kind, rest in self.events if kind == "got")
+        lost = sorted(put - delivered.keys())
+        expect(not lost, f"{self.name}: {len(lost)} of {len(put)} acknowledged jobs were lost: {lost[:20]}")
+        return f"{self.name}: {len(put)} jobs acknowledged, 0 lost, {delivered.total() - len(delivered)} delivered again"
+
+
+def start_loads(release: Release) -> list[Load]:
+    """Load on a plain tube and on a managed queue. Needs api.enabled."""
+    return [Load(release, "plain", "load.py", 11300), Load(release, "managed", "managed.py", 11303)]

@@ -1,0 +1,107 @@
+"""Ways to install the chart. Each test gets an empty namespace."""
+
+import json
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+from .clients import Client
+from .commands import expect, wait
+from .credentials import create_certificates, create_token
+from .release import CHART, DEPLOY, Release, machines, only_on
+
+
+def two_machines(release: Release) -> None:
+    """A pod stays Pending rather than give a machine the majority. One value allows sharing."""
+    hosts = machines()[:2]
+    release.install(only_on(hosts))
+
+    def probe() -> tuple[bool, object]:
+        conditions = [condition for pod in release.pods().values() for condition in pod["status"].get("conditions", [])]
+        scheduled = sorted(condition["status"] for condition in conditions if condition["type"] == "PodScheduled")
+        return scheduled == ["False", "True", "True"], scheduled
+
+    wait("two scheduled pods and one that is unschedulable", probe, seconds=120)
+    used = {pod["spec"]["nodeName"] for pod in release.pods().values() if "nodeName" in pod["spec"]}
+    expect(len(used) == 2, f"two pods share {used}")
+    release.helm("uninstall", "trellis")
+    wait("all pods to stop", lambda: (not (pods := release.pods()), list(pods)), seconds=60)
+    release.install(only_on(hosts), "spread.machines=ScheduleAnyway")
+    release.wait_healthy()
+
+
+def api_locked(release: Release) -> None:
+    """Tokens and TLS cover the HTTP API, and tls.required closes the plaintext ports."""
+    token, ca = create_token(release), create_certificates(release)
+    release.install(
+        "api.enabled=true,accessSecret=access,tls.secret=tls,tls.clients=true,tls.peers=required",
+        "ingress.enabled=true,ingress.host=queues.example.com",
+    )
+    client = Client(release)
+    release.wait_rollout()
+
+    def create(name: str, **options: str) -> int:
+        body = json.dumps({"name": name, "rights": ["admin"]})
+        return int(client.call("request", host="trellis", path="/v1/tokens", body=body, **options))
+
+    statuses = [create("plain"), create("tls", ca=ca)]
+    expect(statuses == [401, 401], f"creating a token without one returned {statuses}")
+    expect(create("allowed", ca=ca, token=token) // 100 == 2, "the access file's token was refused")
+    release.upgrade("tls.required=true")
+    release.wait_rollout()
+    expect(create("cleartext", token=token) // 100 != 2, "the API accepts plaintext")
+    expect(client.call("request", host="trellis", path="/", ca=ca) == 200, "the dashboard is not served over TLS")
+    ports = [port for port in (11300, 11304) if client.call("is_open", host="trellis-0.trellis-peers", port=port)]
+    expect(ports == [11304], f"the open beanstalkd ports are {ports}")
+    release.helm("test", "trellis")
+
+
+def subchart(release: Release) -> None:
+    """Runs as a dependency, with an assigned user ID, IPv6 listeners, a sidecar and an extra object."""
+    sidecar = {
+        "name": "sidecar",
+        "image": os.environ["IMAGE"],
+        "args": ["idle"],
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+    }
+    repository, _, tag = os.environ["IMAGE"].rpartition(":")
+    values = {
+        "enabled": True,
+        "image": {"repository": repository, "tag": tag},
+        "testImage": os.environ.get("TEST_IMAGE", "docker.io/library/busybox:1.37"),
+        "openshift": True,
+        "podSecurityContext": {"runAsUser": 1000680000, "runAsGroup": 0, "fsGroup": 1000680000},
+        "ipv6": True,
+        "commonLabels": {"team": "shop"},
+        "extraContainers": [sidecar],
+        "extraObjects": [{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "{{ .Release.Name }}-extra"}}],
+    }
+    dependency = {"name": "trellis", "version": "*", "condition": "trellis.enabled"}
+    with tempfile.TemporaryDirectory() as parent:
+        shutil.copytree(CHART, Path(parent, "charts/trellis"))
+        Path(parent, "Chart.yaml").write_text(
+            json.dumps({"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]})
+        )
+        Path(parent, "values.yaml").write_text(json.dumps({"trellis": values}))
+        release.helm("install", "shop", parent)
+    release.wait_healthy()
+    expect("DELETED" in release.helm("test", "shop", "--logs"), "helm test printed no log")
+    release.kubectl("get", "configmap/shop-extra")
+    release.trellis("shop-trellis-0", "health", "--addr=http://[::1]:11302")
+
+
+def kustomized(release: Release) -> None:
+    """The Kustomize base works with a name prefix, and pods beyond the first three join."""
+    repository, _, tag = os.environ["IMAGE"].rpartition(":")
+    overlay = {
+        "resources": ["base"],
+        "namePrefix": "prod-",
+        "images": [{"name": "trellis", "newName": repository, "newTag": tag}],
+        "replicas": [{"name": "trellis", "count": 5}],
+    }
+    with tempfile.TemporaryDirectory() as directory:
+        shutil.copytree(DEPLOY / "kustomize", Path(directory, "base"))
+        Path(directory, "kustomization.yaml").write_text(json.dumps(overlay))
+        release.kubectl("apply", "--kustomize", directory)
+    release.wait_healthy(5)

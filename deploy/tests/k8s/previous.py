@@ -1,0 +1,43 @@
+"""Upgrades from the previous release's chart and image, with its values. Each test gets an empty namespace."""
+
+import subprocess
+import tempfile
+from pathlib import Path
+
+from .clients import start_loads
+from .release import DEPLOY, Release, image_values, machines, only_on
+
+PREVIOUS_RELEASE = "1f0abf3"
+
+
+def install_previous(release: Release, *values: str) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        archive = subprocess.check_output(["git", "archive", PREVIOUS_RELEASE, "deploy/chart"], cwd=DEPLOY.parent)
+        subprocess.run(["tar", "--extract", f"--directory={directory}"], input=archive, check=True)
+        release.install(image_values("OLD_IMAGE"), *values, chart=Path(directory, "deploy/chart/trellis"))
+    release.wait_rollout()
+
+
+def from_previous_release(release: Release) -> None:
+    """Under load, with a canary first. An old pod that restarts meanwhile still needs the old ConfigMap."""
+    install_previous(release, "api.enabled=true,config.log_format=json,config.body_bytes_max=1048576")
+    loads = start_loads(release)
+    release.upgrade(f"{image_values()},partition=2")
+    release.wait_rollout()
+    release.kubectl("delete", "pod", "trellis-0")
+    release.wait_rollout()
+    release.upgrade("partition=0")
+    release.wait_rollout()
+    release.trellis("trellis-0", "upgrade", "finish")
+    for load in loads:
+        print(f"  {load.report(pause_max=8)}")
+    for load in loads:
+        print(f"  {load.finish()}")
+
+
+def from_two_machines(release: Release) -> None:
+    """A release whose pods share a machine is stopped with the value to set, and upgrades with it."""
+    install_previous(release, only_on(machines()[:2]))
+    release.expect_refused_upgrade(image_values(), "spread.machines=ScheduleAnyway")
+    release.upgrade(f"{image_values()},spread.machines=ScheduleAnyway")
+    release.wait_rollout()

@@ -1,0 +1,60 @@
+"""Single requests for the Kubernetes tests: `probe.py ACTION` reads its arguments as JSON and prints its result as JSON."""
+
+import http.client
+import json
+import secrets
+import socket
+import ssl
+import sys
+from collections.abc import Callable
+
+
+def put(host: str, count: int) -> dict[str, str]:
+    """Returns the bodies of new jobs by their IDs."""
+    jobs = {}
+    with socket.create_connection((host, 11300), timeout=30) as connection, connection.makefile("rb") as replies:
+        for _ in range(count):
+            body = secrets.token_hex(8)
+            connection.sendall(f"put 0 0 60 {len(body)}\r\n{body}\r\n".encode())
+            status, job = replies.readline().decode().split()
+            if status != "INSERTED":
+                sys.exit(f"put: {status}")
+            jobs[job] = body
+    return jobs
+
+
+def missing(host: str, jobs: dict[str, str]) -> list[str]:
+    """Returns the IDs of jobs that are absent or have another body."""
+    absent = []
+    with socket.create_connection((host, 11300), timeout=30) as connection, connection.makefile("rb") as replies:
+        for job, body in jobs.items():
+            connection.sendall(f"peek {job}\r\n".encode())
+            if not replies.readline().startswith(b"FOUND") or replies.readline().strip().decode() != body:
+                absent.append(job)
+    return absent
+
+
+def is_open(host: str, port: int) -> bool:
+    try:
+        socket.create_connection((host, port), timeout=5).close()
+    except OSError:
+        return False
+    return True
+
+
+def request(host: str, path: str, body: str | None = None, token: str = "", ca: str = "") -> int:
+    """Returns the HTTP API's status code, or 0 if the connection fails. Uses TLS if a CA is given."""
+    connection = http.client.HTTPConnection(host, 11303, timeout=30)
+    if ca:
+        connection = http.client.HTTPSConnection(host, 11303, timeout=30, context=ssl.create_default_context(cadata=ca))
+    try:
+        connection.request("POST" if body else "GET", path, body, {"Authorization": f"Bearer {token}"} if token else {})
+        return connection.getresponse().status
+    except (OSError, http.client.HTTPException):
+        return 0
+
+
+ACTIONS: dict[str, Callable[..., object]] = {"put": put, "missing": missing, "is_open": is_open, "request": request}
+
+if __name__ == "__main__":
+    print(json.dumps(ACTIONS[sys.argv[1]](**json.load(sys.stdin))))

@@ -1,0 +1,135 @@
+"""What the chart renders for given values. check.py runs these tests."""
+
+import json
+import re
+import unittest
+
+import yaml
+
+from rendering import CHART, DEPLOY, Json, RefusedError, render
+
+SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"secret": "tls", "clients": True}}
+BACKUPS: Json = {"backup": {"claim": "backups", "schedule": "@daily", "restore": "latest"}}
+
+# The values of chart 0.1.0. `helm upgrade --reuse-values` from it supplies no others.
+FIRST_VALUES = {
+    "": "replicas image imagePullSecrets fullnameOverride config storage resources api loadBalancer networkPolicy tls accessSecret "
+    "spread drainSeconds partition backup groups monitoring testImage serviceAnnotations podAnnotations podLabels nodeSelector "
+    "tolerations affinity priorityClassName env volumes volumeMounts",
+    "loadBalancer": "enabled annotations sourceRanges externalTrafficPolicy",
+    "tls": "peers clients secret issuer",
+}
+
+
+def server_pod(values: Json) -> Json:
+    pod: Json = render(values)["StatefulSet/trellis"]["spec"]["template"]
+    return pod
+
+
+def variables(container: Json) -> dict[str, str | None]:
+    return {variable["name"]: variable.get("value") for variable in container["env"]}
+
+
+def settings(values: Json) -> dict[str, str | None]:
+    return variables(server_pod(values)["spec"]["containers"][0])
+
+
+def pods(manifests: dict[str, Json]) -> list[Json]:
+    specs = [manifest.get("spec", {}) for manifest in manifests.values()]
+    specs += [spec["jobTemplate"]["spec"] for spec in specs if "jobTemplate" in spec]
+    return [manifests["Pod/trellis-test"], *(spec["template"] for spec in specs if "template" in spec)]
+
+
+class Settings(unittest.TestCase):
+    def test_schema_lists_the_settings_of_the_server(self) -> None:
+        source = (DEPLOY.parent / "crates/trellis/src/config.rs").read_text()
+        fields = re.findall(r"^    pub (\w+):", source.partition("struct Config {")[2].partition("\n}")[0], re.M)
+        allowed = json.loads((CHART / "values.schema.json").read_text())["properties"]["config"]["propertyNames"]["enum"]
+        self.assertEqual(set(allowed), set(fields) - {"name", "peer_address", "initial_members", "join", "port", "user"})
+
+    def test_values_reach_the_server_unchanged(self) -> None:
+        found = settings({"config": {"disk_low_bytes": 10737418240, "rejoin": False, "push_allow": ["a", "b"], "log": '$(X) "y"'}})
+        keys = ("DISK_LOW_BYTES", "REJOIN", "PUSH_ALLOW", "LOG")
+        self.assertEqual([found[f"TRELLIS_{key}"] for key in keys], ["10737418240", "false", "a,b", '$$(X) "y"'])
+
+    def test_env_replaces_a_setting(self) -> None:
+        manifests = render({"env": [{"name": "TRELLIS_ADMIN_AUTH", "value": "all"}]})
+        for name, index in (("StatefulSet/trellis", 0), ("Job/trellis-upgrade-check", 1)):
+            env = manifests[name]["spec"]["template"]["spec"]["containers"][index]["env"]
+            self.assertEqual([variable["value"] for variable in env if variable["name"] == "TRELLIS_ADMIN_AUTH"], ["all"])
+
+    def test_no_setting_is_outside_the_pod_template(self) -> None:
+        members = "ConfigMap/trellis-members"
+        self.assertEqual(render({**SECURED, "config": {"log": "debug"}, "ipv6": True})[members], render({})[members])
+
+    def test_scaling_restarts_no_pod(self) -> None:
+        for replicas in (1, 5):
+            self.assertEqual(server_pod({"replicas": replicas}), server_pod({}))
+
+    def test_values_added_later_may_be_absent(self) -> None:
+        defaults = yaml.safe_load((CHART / "values.yaml").read_text())
+        values: Json = {**SECURED, **BACKUPS, "loadBalancer": {"enabled": True}}
+        without = values | dict.fromkeys(defaults.keys() - FIRST_VALUES[""].split())
+        for key in ("loadBalancer", "tls"):
+            without[key] = values[key] | dict.fromkeys(defaults[key].keys() - FIRST_VALUES[key].split())
+        self.assertEqual(render(without), render(values))
+
+
+class Security(unittest.TestCase):
+    def test_tokens_and_tls_cover_the_api(self) -> None:
+        found = settings(SECURED)
+        self.assertEqual((found["TRELLIS_API_AUTH"], found["TRELLIS_API_TLS"]), ("remote", "both"))
+        self.assertEqual(settings({**SECURED, "config": {"admin_auth": "all"}})["TRELLIS_API_AUTH"], "all")
+        self.assertEqual(settings({**SECURED, "config": {"api_auth": "none"}})["TRELLIS_API_AUTH"], "none")
+
+    def test_load_balancer_publishes_the_chosen_ports(self) -> None:
+        for choice, expected in (({}, [11300, 11304]), ({"plaintext": False, "api": True}, [11304, 11303])):
+            service = render({**SECURED, "loadBalancer": {"enabled": True, **choice}})["Service/trellis-external"]
+            self.assertEqual([port["port"] for port in service["spec"]["ports"]], expected)
+
+    def test_certificate_and_api_know_all_names(self) -> None:
+        tls = {"issuer": {"name": "ca"}, "extraNames": ["queues.example.com"]}
+        values = {**SECURED, "tls": tls, "clusterDomain": "k8s.example"}
+        for name in ("trellis.jobs.svc.k8s.example", "queues.example.com"):
+            self.assertIn(name, render(values)["Certificate/trellis"]["spec"]["dnsNames"])
+            self.assertIn(name, str(settings(values)["TRELLIS_API_HOSTS"]).split(","))
+
+    def test_refusals_name_the_cause(self) -> None:
+        refused: list[tuple[Json, str]] = [
+            ({"config": {"log_fromat": "json"}}, "log_fromat"),
+            ({"api": {"enabled": True}, "ingress": {"enabled": True, "host": "a"}}, "without authentication"),
+            ({"api": {"enabled": True}, "loadBalancer": {"enabled": True, "api": True}}, "without authentication"),
+            ({"ingress": {"enabled": True, "host": "a"}}, "api.enabled"),
+            ({**SECURED, "ingress": {"enabled": True}}, "ingress.host"),
+            ({"loadBalancer": {"enabled": True, "plaintext": False}}, "no port"),
+            ({"tls": {"secret": "tls", "required": True}}, "tls.clients"),
+            ({"recovery": {"pod": "trellis-1"}}, "together"),
+            ({"recovery": {"pod": "trelis-1", "cluster": "ab"}}, "must be trellis-0"),
+        ]
+        for values, reason in refused:
+            with self.subTest(values), self.assertRaisesRegex(RefusedError, reason):
+                render(values)
+
+
+class Platform(unittest.TestCase):
+    def test_common_values_reach_every_object_and_pod(self) -> None:
+        manifests = render({**BACKUPS, "commonLabels": {"team": "a"}, "nodeSelector": {"pool": "b"}, "openshift": True})
+        for manifest in manifests.values():
+            self.assertEqual((manifest["metadata"]["namespace"], manifest["metadata"]["labels"]["team"]), ("jobs", "a"))
+        self.assertEqual(len(pods(manifests)), 7)
+        for pod in pods(manifests):
+            self.assertEqual((pod["metadata"]["labels"]["team"], pod["spec"]["nodeSelector"]), ("a", {"pool": "b"}))
+            self.assertFalse({"runAsUser", "runAsGroup", "fsGroup"} & pod["spec"]["securityContext"].keys())
+
+    def test_any_tag_gives_a_valid_label(self) -> None:
+        for tag, label in ((20261225, "20261225"), (f"0.2.0@sha256:{'0' * 64}", "0.2.0"), (f"{'a' * 62}-b", "a" * 62)):
+            statefulset = render({"image": {"tag": tag}})["StatefulSet/trellis"]
+            self.assertEqual(statefulset["metadata"]["labels"]["app.kubernetes.io/version"], label)
+            self.assertEqual(statefulset["spec"]["template"]["spec"]["containers"][0]["image"], f"trellis:{tag}")
+
+    def test_long_release_names_fit(self) -> None:
+        for length in (42, 53):
+            manifests = render(BACKUPS, release="r" * length)
+            self.assertEqual(len(manifests), len(render(BACKUPS)))
+            for kind, name in (key.split("/") for key in manifests):
+                self.assertLessEqual(len(name), 52 if kind in ("CronJob", "StatefulSet") else 63, name)
