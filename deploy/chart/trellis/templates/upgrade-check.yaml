@@ -41,7 +41,7 @@ spec:
         {{- if $isUpgrade }}
         - name: settings
           {{- include "trellis.container" $ | nindent 10 }}
-          args: [config, check, --no-files, --name=check, "--peer-address={{ include "trellis.peerName" $ }}:11301"]
+          args: [config, check, --skip-files, --name=check, "--peer-address={{ include "trellis.peerName" $ }}:11301"]
           env:
             {{- /* A value from a Secret or ConfigMap is left out, so the setting that it would replace is checked instead. */}}
             {{- $literal := list }}
