@@ -59,7 +59,7 @@ def restore(release: Release) -> None:
     with backup_tools(release) as tools:
         backups = json.loads(release.trellis(tools, "backup", "list", "/backups", "--verify", "--json"))["backups"]
         expect(sorted(backup["jobs"] for backup in backups) == [50, 100], f"the backups are {backups}")
-    release.expect_refused_upgrade("backup.restore=latest", "scale --to 1")
+    release.expect_refused_upgrade("backup.restore=latest", "quorum")
     delete_nodes(release)
     release.expect_refused_upgrade("backup.restore=trellis-20000101T000000Z.trellis", "trellis-20000101T000000Z.trellis")
     revision = restore_from(release, "latest")
@@ -84,17 +84,19 @@ def restore_from_outside(release: Release) -> None:
 
 
 def recovery(release: Release) -> None:
-    """Two volumes are lost. The survivor is not the first pod, and a rollback to the recovery does no harm."""
+    """Two volumes are lost. The survivor is not the first pod. Neither a premature attempt nor a rollback does harm."""
     release.install()
     client = Client(release)
     release.wait_healthy()
     client.put_jobs()
     client.expect_jobs()
+    cluster = json.loads(release.trellis("trellis-1", "status", "--json"))["cluster"]
+    values = f"recovery.pod=trellis-1,recovery.cluster={cluster}"
+    release.expect_refused_upgrade(values, "quorum")
     release.kubectl("delete", "pvc", "data-trellis-0", "data-trellis-2", "--wait=false")
     release.kill("trellis-0", "trellis-2")
     wait("the quorum to be lost", lambda: (not (ready := release.ready()), ready))
-    cluster = json.loads(release.trellis("trellis-1", "status", "--json"))["cluster"]
-    release.upgrade(f"recovery.pod=trellis-1,recovery.cluster={cluster}")
+    release.upgrade(values)
     revision = release.revision()
     release.kubectl("delete", "pods", SERVERS, "--timeout=90s")
     release.wait_rollout()

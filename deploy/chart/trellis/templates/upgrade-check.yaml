@@ -7,6 +7,7 @@ They mount none of the nodes' Secrets or volumes, which the upgrade may be about
 {{- $check := .Values.upgradeCheck | default dict }}
 {{- if and (dig "enabled" true $check) (ne (include "trellis.tag" . | splitList "@" | first) "0.1.0") }}
 {{- $restore := .Values.backup.restore }}
+{{- $replacesCluster := or $restore (.Values.recovery).pod }}
 {{- range $action := list "upgrade" "rollback" }}
 {{- $isUpgrade := eq $action "upgrade" }}
 ---
@@ -33,8 +34,10 @@ spec:
             - check
             - --allow-no-cluster
             - --addr=http://{{ include "trellis.peerName" $ }}:11302
-            - --replicas={{ include "trellis.podCount" $ }}
-            {{- if or (not $isUpgrade) $check.allowMissingVoters $restore ($.Values.recovery).pod }}
+            - --wait=5
+            {{- /* A count of 0 is refused as long as the cluster has a quorum. */}}
+            - --replicas={{ if and $isUpgrade $replacesCluster }}0{{ else }}{{ include "trellis.podCount" $ }}{{ end }}
+            {{- if or (not $isUpgrade) $check.allowMissingVoters $replacesCluster }}
             - --allow-missing
             {{- end }}
           {{- include "trellis.smallResources" $ | nindent 10 }}
