@@ -50,6 +50,10 @@ pub(crate) async fn read_client_address(
             if wanted > HEADER_BYTES_MAX {
                 return Err(HeaderError::TooLong);
             }
+            // The header is complete, but too short for the addresses that it announces.
+            if wanted == known {
+                return Err(HeaderError::Invalid);
+            }
             bytes.resize(wanted, 0);
             stream.read_exact(&mut bytes[known..]).await?;
         }
@@ -62,13 +66,12 @@ pub(crate) async fn read_client_address(
 fn least_length(start: &[u8]) -> usize {
     /// The fixed part of version 2 ends with the length of the rest.
     const FIXED_BYTES: usize = 16;
-    let least = match (start.first(), start.get(FIXED_BYTES - 2..FIXED_BYTES)) {
+    match (start.first(), start.get(FIXED_BYTES - 2..FIXED_BYTES)) {
         (Some(b'\r'), Some(&[high, low])) => {
             FIXED_BYTES + usize::from(u16::from_be_bytes([high, low]))
         }
-        _ => "PROXY UNKNOWN\r\n".len(),
-    };
-    least.max(start.len() + 1)
+        _ => "PROXY UNKNOWN\r\n".len().max(start.len() + 1),
+    }
 }
 
 #[cfg(test)]
