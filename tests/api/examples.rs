@@ -31,6 +31,14 @@ const UNSHARE_FLAGS: [&str; 4] = ["--net", "--pid", "--fork", "--kill-child"];
 /// The webhook URL in the guides. Replacing it with a loopback URL is the only change made to an example.
 const EXAMPLE_URL: &str = "https://example.com/in";
 
+/// Runs before each script. `cache.sh` locates the client libraries.
+const PROFILE: &str = r#". "$TESTS/scripts/cache.sh"
+export PATH="$PWD:$PATH" CURL_HOME="$PWD" no_proxy=127.0.0.1
+. ./variables"#;
+
+/// Saves only lowercase names, because some of Bash's own variables are read-only.
+const SAVE_VARIABLES: &str = "declare -p $(compgen -v | grep '^[[:lower:]]') >variables";
+
 #[test]
 fn documented_examples_work_in_order() {
     let Some(directory) = env::var_os(DIRECTORY) else {
@@ -156,7 +164,7 @@ fn worker_guide(shell: &Shell) {
             }
             "go" => {
                 shell.write("worker.go", code);
-                shell.run(r#"GOCACHE="$BUILD_CACHE/go-build" go build worker.go"#);
+                shell.run("go build worker.go");
                 "./worker"
             }
             other => panic!("cannot run a worker in {other:?}"),
@@ -284,10 +292,7 @@ impl Shell {
         symlink(binary.expect("the binary was built"), link).expect("a symbolic link");
         // By default, curl exits with 0 after an HTTP error.
         shell.write(".curlrc", "fail-with-body\n");
-        shell.write(
-            "variables",
-            r#". "$TESTS/scripts/cache.sh"; export PATH="$PWD:$PATH" CURL_HOME="$PWD" no_proxy=127.0.0.1"#,
-        );
+        shell.write("variables", "");
         shell
     }
 
@@ -298,8 +303,8 @@ impl Shell {
     fn command(&self, script: &str) -> Command {
         let mut command = without_settings(Path::new("bash"));
         command
-            .args(["-e", "-a", "-o", "pipefail", "-c"])
-            .arg(format!(". ./variables\n{script}"))
+            .args(["-e", "-o", "pipefail", "-c"])
+            .arg(format!("{PROFILE}\n{script}"))
             .env("TESTS", env::current_dir().expect("the tests directory"))
             .current_dir(&self.directory)
             .stdin(Stdio::null());
@@ -308,7 +313,7 @@ impl Shell {
 
     /// Returns the script's standard output, or all of its output if a command fails.
     fn try_run(&self, script: &str) -> Result<String, String> {
-        let mut command = self.command(&format!("{script}\nexport -p >variables"));
+        let mut command = self.command(&format!("{script}\n{SAVE_VARIABLES}"));
         let output = command.output().expect("bash runs");
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() {
