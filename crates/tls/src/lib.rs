@@ -13,6 +13,7 @@ mod peers;
 mod pem;
 mod port;
 mod secret;
+mod self_signed;
 mod server;
 mod socket;
 mod stream;

@@ -1,9 +1,9 @@
-use std::sync::Arc;
+use std::{env, fs, path::Path, sync::Arc};
 
 use rustls::{ClientConfig, RootCertStore};
-use rustls_platform_verifier::BuilderVerifierExt as _;
+use rustls_platform_verifier::Verifier;
 
-use crate::provider;
+use crate::{pair::certificates, provider, self_signed::AllowSelfSigned};
 
 /// For a client of servers on the internet: their certificates come from an authority that this machine trusts (its
 /// `/etc/ssl/certs`, or the file that `SSL_CERT_FILE` names).
@@ -15,10 +15,20 @@ pub fn outgoing() -> Result<ClientConfig, String> {
     let versions = ClientConfig::builder_with_provider(Arc::clone(&provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let trusting = versions
-        .with_platform_verifier()
+    let inner = Verifier::new(provider())
         .map_err(|error| format!("cannot load the system's trusted certificates: {error}"))?;
-    Ok(trusting.with_no_client_auth())
+    let trusted = env::var_os("SSL_CERT_FILE").and_then(|path| {
+        let path = Path::new(&path);
+        certificates(path, &fs::read(path).ok()?).ok()
+    });
+    let verifier = AllowSelfSigned {
+        inner,
+        trusted: trusted.unwrap_or_default(),
+    };
+    Ok(versions
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_no_client_auth())
 }
 
 /// A configuration that trusts no server, so that a machine without CA certificates can still send plain HTTP.
