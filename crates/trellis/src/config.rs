@@ -343,12 +343,19 @@ fn layer(
 
     if let Some((place, text)) = file {
         let table: Table = text.parse().map_err(|error: toml::de::Error| {
-            let line = error
-                .span()
-                .map_or(1, |span| text[..span.start].lines().count().max(1));
+            let before = error.span().and_then(|span| text.get(..span.start));
+            let line = before.map_or(0, |before| before.matches('\n').count()) + 1;
+            let hint = match text
+                .lines()
+                .nth(line - 1)
+                .is_some_and(|it| it.contains('\u{a0}'))
+            {
+                true => " (the line contains a no-break space)",
+                false => "",
+            };
             Mistake::new(
                 "--config",
-                format!("{place}, line {line}: {}", one_line(error.message())),
+                format!("{place}, line {line}: {}{hint}", one_line(error.message())),
                 "TOML",
             )
         })?;
@@ -559,6 +566,11 @@ mod tests {
             None,
             &[("TRELLIS_HEARTBEAT", "5")],
             "configuration: \"heartbeat\" is not a setting",
+        );
+        check(
+            file("port = 1\n\u{a0}name = 'a'"),
+            &[],
+            "configuration: --config is t.toml, line 2: ",
         );
         check(
             file("port = "),

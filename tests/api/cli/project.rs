@@ -22,6 +22,7 @@ fn each_difference_is_applied_exactly_once() {
         format!("{hook}headers = {{}}\nid_prefix = 'eu-'"),
         format!("{hook}id_prefix = ''"),
         "kind = 'pull'\nconcurrency = 10".to_owned(),
+        format!("{hook}concurrency = 'unlimited'"),
         format!("{rare}body = 9007199254740992"),
         format!("{rare}body = 9007199254740993"),
         format!("{SCHEDULE}queue = 'q'\ncron = 'CRON_TZ=Asia/Tokyo 0 0/8 29 2 *'"),

@@ -58,8 +58,11 @@ pub(super) fn normalize(queue: &str, entry: &mut Entry) -> Result<(), Failure> {
         return Err(origin.invalid(key, format!("{key} requires url")));
     }
     if !consumer.is_empty() {
-        parse_body::<NewConsumer>(&json!(consumer).to_string())
-            .map_err(|error| error.failure.context(origin.place("kind")))?;
+        parse_body::<NewConsumer>(&json!(consumer).to_string()).map_err(|error| {
+            error
+                .failure
+                .context(format!("{}: kind", origin.place("kind")))
+        })?;
         fields.insert(CONSUMER.to_owned(), consumer.into());
     }
     Ok(())
@@ -133,7 +136,14 @@ fn setting(key: &str, value: Value) -> Result<Value, String> {
         value => value,
     };
     let changes: ChangedSettings =
-        serde_json::from_value(json!({ key: value })).map_err(|error| named(error.to_string()))?;
+        serde_json::from_value(json!({ key: value })).map_err(|error| match value {
+            Value::Null => format!("{key} cannot be empty or {UNLIMITED}"),
+            _ => named(
+                error
+                    .to_string()
+                    .replace("a JSON number", "a number without quotes"),
+            ),
+        })?;
     let policy = changes
         .apply(&Default::default())
         .map_err(|problem| problem.detail().to_owned())?;

@@ -6,7 +6,7 @@ use trellis_api::{
     consumer::ConsumerKind,
     queues::{ProposedChange, Queue},
     routes::{PatchQueue, PutConsumer},
-    settings::Exhausted,
+    settings::{ChangedSettings, Exhausted},
 };
 
 use super::{
@@ -17,6 +17,7 @@ use super::{
 use crate::{
     client::{Client, ClientError, queue_name},
     exit::Failure,
+    output::notice,
     preflight::{Impact, dead_letter_order, parse_change, preview},
 };
 
@@ -163,7 +164,8 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
         is_set = true;
     }
     if let Some(consumer) = consumer {
-        let result = client.call(&PutConsumer::request(name, consumer));
+        let is_webhook = consumer.kind == ConsumerKind::Url;
+        let result = client.call(&PutConsumer::request(name.clone(), consumer));
         let response = result.map_err(|error| match is_set {
             true => error
                 .into_write_failure()
@@ -171,6 +173,24 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
             false => error.into_write_failure(),
         })?;
         step.secret = response.parse()?.secret;
+        // Setting a webhook gives an unlimited queue a default concurrency.
+        let declared = project
+            .queues
+            .get(&step.name)
+            .and_then(|it| it.fields.get("concurrency"));
+        if is_webhook && declared == Some(&Value::Null) {
+            let settings = ChangedSettings {
+                concurrency: Some(None),
+                ..ChangedSettings::default()
+            };
+            // Not an error, because the report has the only copy of the secret.
+            if let Err(error) = client.call(&PatchQueue::request(name, settings)) {
+                let (name, reason) = (&step.name, error.failure.message);
+                notice(&format!(
+                    "warning: {name}: cannot remove the concurrency limit (run again): {reason}"
+                ));
+            }
+        }
     }
     Ok(())
 }

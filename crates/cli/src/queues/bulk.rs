@@ -85,6 +85,9 @@ pub(super) fn move_to(
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
+    if queue == target {
+        return Err(Failure::new(Exit::Usage, "--to must name another queue"));
+    }
     // The cluster would create a plain tube for a mistyped name.
     match common.connect()?.queue(target) {
         Ok(None) => return Err(ClientError::from(Problem::no_queue(target)).into()),

@@ -6,12 +6,7 @@ use trellis_api::{
     stats::{Counts, Range, Series, SeriesQuery},
 };
 
-use crate::{
-    args::CommonArgs,
-    client::queue_name,
-    exit::Failure,
-    output::{duration, table::aligned},
-};
+use crate::{args::CommonArgs, client::queue_name, exit::Failure, output::table::aligned};
 
 pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(), Failure> {
     let query = SeriesQuery { range: Some(range) };
@@ -27,9 +22,13 @@ fn format_series(series: Series) -> String {
             _ => counts[column - 1].to_string(),
         })
     };
-    let from = format!("{} from", duration(series.step_s));
+    let step = if series.step_s < 3_600 {
+        "minute"
+    } else {
+        "hour"
+    };
     let header = [
-        &*from,
+        step,
         "sent",
         "delivered",
         "done",
