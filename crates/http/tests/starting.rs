@@ -120,7 +120,12 @@ fn before_there_is_a_node_it_is_alive_and_neither_started_nor_ready() {
     assert!(body.contains("\"unknown\":[\"foo\"]"), "{body}");
     assert_eq!(ask(address, "GET", "/startupz").0, 503);
     assert_eq!(ask(address, "GET", "/lb"), (503, "down\n".to_owned()));
-    assert_eq!(ask(address, "GET", "/metrics"), (200, "# EOF\n".to_owned()));
+    let (status, metrics) = ask(address, "GET", "/metrics");
+    assert_eq!(status, 200);
+    let mut others = metrics
+        .lines()
+        .filter(|line| !line.contains("api_overloads"));
+    assert_eq!((others.next(), others.next()), (Some("# EOF"), None));
     for (method, path) in [
         ("GET", "/v1/status"),
         ("GET", "/v1/members"),

@@ -271,7 +271,7 @@ mod tests {
         let report = |upgrade: Value| status(&json!({ "feature_level": 1, "upgrade": upgrade }));
         let behind = report(json!({ "level": 2, "behind": ["b (0.1.0)"], "rises_in_s": null }));
         assert!(
-            behind.contains("upgrade: to level 2 when b (0.1.0) run"),
+            behind.contains("upgrade: to level 2 after the upgrade of b (0.1.0)"),
             "{behind}"
         );
         let ready = report(json!({ "level": 2, "behind": [], "rises_in_s": 86_399 }));

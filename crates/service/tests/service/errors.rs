@@ -40,7 +40,7 @@ fn validation_errors_name_their_field() {
         ),
         (
             SettleMessages::ROUTE,
-            r#"{"fail": [{"delay_s": null}]}"#,
+            r#"{"fail": [{"delay_s": true}]}"#,
             "fail.delay_s",
         ),
         (PutSchedule::ROUTE, r#"{"queue": "q", "cron": "x"}"#, "cron"),
