@@ -38,6 +38,7 @@ const CHANGES: &[&str] = &[
     "tubes clear work",
     "apply --file good.toml",
     "schedules create fresh --cron @yearly --queue work",
+    "schedules create @yearly --queue work",
     "schedules create fresh --at 2099-01-01T00:00:00Z --url http://$API/",
     "import --backup backup --to $NODE",
     "import --backup backup --out fresh",
@@ -134,6 +135,7 @@ fn sample(arg: &Arg) -> String {
         "labels" => "a=b",
         "rate" => "1/s",
         "zone" => "UTC",
+        "environment" => "test",
         _ => choices.first().map_or("1", |choice| choice.get_name()),
     };
     flag.map_or(value.to_owned(), |flag| format!("{flag}={value}"))
@@ -194,7 +196,10 @@ impl Scene {
             "[[schedules]]\nname = 'fresh'\ncron =",
         );
         for (name, last) in [
-            ("good", format!("{schedule} '@yearly'\nqueue = 'a'")),
+            (
+                "good",
+                format!("{schedule} '@yearly'\nqueue = 'a'\n[[env.test.queue]]\nname = 'b'"),
+            ),
             ("setting", format!("{queue} 'work'\nretention_s = 'soon'")),
             (
                 "loop",
