@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "# HTTP API reference
 
 Every node serves the API on `api_listen` (by default `127.0.0.1:11303`), and its OpenAPI document at `/v1/openapi.json`. Bodies are
 JSON. If `api_auth` requires a token, send it as `Authorization: Bearer TOKEN`. A failed request returns a
-[ProblemBody](#problembody) with one of the [error codes](../errors/api.md).
+[Problem](#problem) with one of the [error codes](../errors/api.md).
 
 ";
 
