@@ -196,7 +196,7 @@ fn an_interrupted_import_says_what_it_did_and_continues_without_duplicates() {
         .has(0, "sent");
     let import = import_line(&source, &target) + " --progress progress --json";
     let run = |fault| target.interrupt(&import, "", (3, "POST /v1/queues/q/import"), fault);
-    let report = run(Fault::Signal).has(75, "stopped").json();
+    let report = run(Fault::Signal).has(75, "interrupted").json();
     assert_eq!(report["moved"], target.get("q")["ready"]);
     assert_eq!(report["unfinished"], json!(["q"]));
     assert_eq!(
