@@ -63,6 +63,8 @@ type Greeting = dyn Future<Output = io::Result<Box<dyn Duplex>>> + Send;
 enum State {
     Greeting(Pin<Box<Greeting>>),
     Ready(Box<dyn Duplex>),
+    /// The greeting has failed. Its future must not be polled again, although callers still flush and shut down.
+    Failed,
 }
 
 impl ServerStream {
@@ -82,11 +84,13 @@ impl ServerStream {
     /// The connection as it is used, when the greeting is over.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Duplex>>> {
         if let State::Greeting(greeting) = &mut self.0 {
-            self.0 = State::Ready(ready!(greeting.as_mut().poll(context))?);
+            let greeted = ready!(greeting.as_mut().poll(context));
+            self.0 = State::Failed;
+            self.0 = State::Ready(greeted?);
         }
         Poll::Ready(match &mut self.0 {
             State::Ready(stream) => Ok(Pin::new(&mut **stream)),
-            State::Greeting(_) => Err(io::ErrorKind::NotConnected.into()),
+            State::Greeting(_) | State::Failed => Err(io::ErrorKind::NotConnected.into()),
         })
     }
 }

@@ -33,6 +33,8 @@ fn clients_connect_with_a_ca_and_explain_failed_handshakes() {
     list(format!("https://{api} --ca other.crt"))
         .has(69, "trusted CA; pass the CA's certificate with --ca");
     list(format!("{api}")).has(1, "https://");
+    // Failed handshakes must leave the node running.
+    list(format!("https://{api} --ca tls/ca.crt")).has(0, "queue");
 
     shell.ok("queues create q");
     shell.ok("queues send q 1");
