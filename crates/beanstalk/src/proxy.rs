@@ -127,7 +127,7 @@ mod tests {
         ] {
             let found = read_client_address(&mut &input[..]).await;
             let found = found.expect_err(error).to_string();
-            assert!(found.contains(error), "{found}");
+            assert!(found.contains(error), "{}: {found}", input.escape_ascii());
         }
     }
 
