@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from .clients import Client
 from .commands import expect, run_binary, wait
 from .credentials import create_token
-from .release import SERVERS, Release
+from .release import Release
 
 
 def install_with_backups(release: Release) -> Client:
@@ -38,6 +38,11 @@ def backup_tools(release: Release) -> Iterator[str]:
 def delete_nodes(release: Release) -> None:
     release.kubectl("delete", "statefulset/trellis")
     release.kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=trellis", "--timeout=90s")
+
+
+def delete_volumes(release: Release, *pods: str) -> None:
+    release.kubectl("delete", "pvc", *(f"data-{pod}" for pod in pods), "--wait=false")
+    release.kubectl("delete", "pods", *pods, "--now")
 
 
 def restore_from(release: Release, name: str) -> int:
@@ -93,12 +98,13 @@ def recovery(release: Release) -> None:
     cluster = json.loads(release.trellis("trellis-1", "status", "--json"))["cluster"]
     values = f"recovery.pod=trellis-1,recovery.cluster={cluster}"
     release.expect_refused_upgrade(values, "quorum")
-    release.kubectl("delete", "pvc", "data-trellis-0", "data-trellis-2", "--wait=false")
-    release.kill("trellis-0", "trellis-2")
+    delete_volumes(release, "trellis-0", "trellis-2")
     wait("the quorum to be lost", lambda: (not (ready := release.ready()), ready))
     release.upgrade(values)
     revision = release.revision()
-    release.kubectl("delete", "pods", SERVERS, "--timeout=90s")
+    release.kubectl("delete", "pod", "trellis-1", "--timeout=90s")
+    release.wait_healthy(1)
+    delete_volumes(release, "trellis-0", "trellis-2")
     release.wait_rollout()
     client.expect_jobs()
     client.put_jobs()
