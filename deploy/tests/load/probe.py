@@ -16,10 +16,10 @@ def put(host: str, count: int) -> dict[str, str]:
         for _ in range(count):
             body = secrets.token_hex(8)
             connection.sendall(f"put 0 0 60 {len(body)}\r\n{body}\r\n".encode())
-            status, job = replies.readline().decode().split()
-            if status != "INSERTED":
-                sys.exit(f"put: {status}")
-            jobs[job] = body
+            reply = replies.readline().decode()
+            if not reply.startswith("INSERTED "):
+                sys.exit(f"put: {reply!r}")
+            jobs[reply.split()[1]] = body
     return jobs
 
 

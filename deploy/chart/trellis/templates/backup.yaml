@@ -14,7 +14,7 @@ spec:
   startingDeadlineSeconds: 3600
   jobTemplate:
     spec:
-      backoffLimit: 3
+      backoffLimit: 5
       template:
         metadata: {{- include "trellis.jobPodMetadata" (list $ "backup") | nindent 10 }}
         spec:
