@@ -8,7 +8,7 @@ cordon and drain machines. They create namespaces, and delete them afterwards. E
   OLD_IMAGE     the previous release's image; needed for the upgrades from it
   CLIENT_IMAGE  an image with python3
   TEST_IMAGE    an image with sh, nc and wget
-  CLIENTS       the number of producers, and of workers, on each queue (2)
+  CLIENTS       the number of producers on each queue (2); there are twice as many workers
   STORIES       the names of the tests to run, instead of all
   POWER_OFF     a command that switches off the machine {node}, or number {n}; needed for power_cut
   POWER_ON      a command that switches it on again
@@ -26,7 +26,7 @@ import time
 from collections.abc import Callable
 
 from k8s import changes, disasters, failures, installations, previous
-from k8s.clients import Load, start_loads
+from k8s.clients import Load, report_loads, start_loads
 from k8s.commands import CheckError
 from k8s.release import Release, namespace
 
@@ -84,8 +84,7 @@ def passes(name: str, action: Callable[[], None]) -> bool:
 
 def run_measured(test: Test, release: Release, loads: list[Load]) -> None:
     test(release)
-    for load in loads:
-        print(f"  {load.report(UNDER_LOAD[test])}")
+    report_loads(loads, UNDER_LOAD[test])
 
 
 def run_under_load(tests: list[Test]) -> None:

@@ -56,8 +56,9 @@ class Load:
         self.name = name
         self.events: list[tuple[float, str, list[str]]] = []
         self.reported = 0
-        clients = os.environ.get("CLIENTS", "2")
-        start_pod(release, name, SCRIPTS / script, f"/scripts/{script}", f"trellis:{port}", clients, clients)
+        # A worker needs two writes for each job, so fewer workers would build up a backlog.
+        producers = int(os.environ.get("CLIENTS", "2"))
+        start_pod(release, name, SCRIPTS / script, f"/scripts/{script}", f"trellis:{port}", str(producers), str(2 * producers))
         self.reader = threading.Thread(target=self._follow, daemon=True)
         self.reader.start()
         self.wait_for_puts()
@@ -77,8 +78,8 @@ class Load:
 
         wait(f"puts by {self.name}", probe)
 
-    def report(self, pause_max: float | None) -> str:
-        """Describes what happened since the last report. A pause is a time in which no producer got an acknowledgement."""
+    def report(self) -> float:
+        """Prints what happened since the last report. Returns the longest time in which no put was acknowledged."""
         self.wait_for_puts()
         earlier, recent = self.events[: self.reported], self.events[self.reported :]
         self.reported += len(recent)
@@ -87,9 +88,8 @@ class Load:
         pause = max(after - before for before, after in itertools.pairwise(times))
         errors = collections.Counter(" ".join(rest) for _, kind, rest in recent if kind == "error")
         listed = ", ".join(f"{count} {error}" for error, count in errors.most_common()) or "none"
-        report = f"{self.name}: {len(puts)} puts, longest pause {pause:.1f} s, errors: {listed}"
-        expect(pause_max is None or pause <= pause_max, f"expected a pause of at most {pause_max} s; {report}")
-        return report
+        print(f"  {self.name}: {len(puts)} puts, longest pause {pause:.1f} s, errors: {listed}")
+        return pause
 
     def finish(self) -> str:
         """Stops the producers and lets the workers empty the queue. Every acknowledged job must have been delivered."""
@@ -106,3 +106,8 @@ class Load:
 def start_loads(release: Release) -> list[Load]:
     """Load on a plain tube and on a managed queue. Needs api.enabled."""
     return [Load(release, "plain", "load.py", 11300), Load(release, "managed", "managed.py", 11303)]
+
+
+def report_loads(loads: list[Load], pause_max: float | None) -> None:
+    pause = max(load.report() for load in loads)
+    expect(pause_max is None or pause <= pause_max, f"expected a pause of at most {pause_max} s")

@@ -4,7 +4,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from .clients import start_loads
+from .clients import report_loads, start_loads
 from .release import DEPLOY, Release, image_values, machines, only_on
 
 PREVIOUS_RELEASE = "1f0abf3"
@@ -29,8 +29,7 @@ def from_previous_release(release: Release) -> None:
     release.upgrade("partition=0")
     release.wait_rollout()
     release.trellis("trellis-0", "upgrade", "finish")
-    for load in loads:
-        print(f"  {load.report(pause_max=8)}")
+    report_loads(loads, pause_max=8)
     for load in loads:
         print(f"  {load.finish()}")
 
