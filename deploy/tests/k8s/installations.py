@@ -55,6 +55,8 @@ def api_locked(release: Release) -> None:
     ports = [port for port in (11300, 11304) if client.call("is_open", host="trellis-0.trellis-peers", port=port)]
     expect(ports == [11304], f"the open beanstalkd ports are {ports}")
     release.helm("test", "trellis")
+    restarted = [name for name, pod in release.pods().items() if pod["status"]["containerStatuses"][0]["restartCount"]]
+    expect(not restarted, f"refused connections crashed {restarted}")
 
 
 def subchart(release: Release) -> None:
