@@ -116,7 +116,7 @@ fn a_cluster_whose_disks_or_memories_are_full_names_what_is_short() {
     });
     drop(short);
 
-    // The least that a node may have holds 104,857 jobs, and a label counts as one.
+    // The least that a node may have holds about 36,000 messages with a label.
     let mut small = nodes(1, &[("TRELLIS_MEMORY_BYTES_MAX", "134217728")]);
     small.run_all();
     does(&small, 0, "PUT", "/queues/q", json!({}));
@@ -134,9 +134,10 @@ fn a_cluster_whose_disks_or_memories_are_full_names_what_is_short() {
     };
     assert_eq!(refused, (429, json!("memory_full")), "after {sent}");
     assert!(sent > 20_000, "{sent}");
-    let plain = json!({"messages": vec![json!({"body": 1}); 100]});
-    let taken = does(&small, 0, "POST", "/queues/q/messages", plain);
-    assert_eq!(taken["refused"], 0, "plain messages are taken");
+    wait_for("a refusal of plain messages", || match sends(&small, 0) {
+        (503, code) if code == "storage_low" => Ok(()),
+        said => Err(said),
+    });
 
     // Only workers make room again: they get messages though nothing more is remembered.
     let clients = small.address(0);
