@@ -331,12 +331,11 @@ impl From<Refusal> for Problem {
             ),
             Refusal::MemoryFull => (
                 Code::MemoryFull,
-                "memory is low: messages with a key, labels, dedup or Idempotency-Key are refused, but plain \
-                 messages are accepted",
+                "the cluster's memory is full: process or delete messages, or give the nodes more memory",
             ),
             Refusal::StorageLow => (
                 Code::StorageLow,
-                "delete messages or free disk space on the nodes",
+                "disk space or memory is exhausted (`trellis status` says which): process or delete messages, or add capacity",
             ),
             Refusal::Elsewhere => (
                 Code::QueueNotFound,

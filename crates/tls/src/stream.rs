@@ -164,14 +164,14 @@ impl AsyncWrite for ServerStream {
         match &mut self.0 {
             State::Ready(stream) => Pin::new(&mut **stream).poll_flush(context),
             // Nothing was written yet.
-            State::Greeting(_) => Poll::Ready(Ok(())),
+            State::Greeting(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
             State::Ready(stream) => Pin::new(&mut **stream).poll_shutdown(context),
-            State::Greeting(_) => Poll::Ready(Ok(())),
+            State::Greeting(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }
 }
@@ -181,6 +181,7 @@ impl std::fmt::Debug for ServerStream {
         f.write_str(match self.0 {
             State::Greeting(_) => "ServerStream(greeting)",
             State::Ready(_) => "ServerStream(ready)",
+            State::Failed => "ServerStream(failed)",
         })
     }
 }

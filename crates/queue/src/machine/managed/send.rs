@@ -105,17 +105,18 @@ impl Machine {
         }
         let body_bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX);
         let imported = message.imported.as_deref().filter(|_| self.at_level_3());
+        let is_plain =
+            message.key.is_none() && message.labels.is_empty() && message.dedup.is_none();
         match self.admits(tube, body_bytes) {
-            Err(Refusal::OperationsLimit) if imported.is_some() => {
-                if let Err(refusal) = self.has_capacity(body_bytes) {
-                    return Sent::Refused(refusal);
-                }
+            Err(Refusal::OperationsLimit)
+                if imported.is_some() && self.has_capacity(body_bytes) => {}
+            // As in earlier releases, only a plain message is refused with `StorageLow` for lack of memory.
+            Err(Refusal::StorageLow) if !is_plain && self.is_memory_full() => {
+                return Sent::Refused(Refusal::MemoryFull);
             }
             Err(refusal) => return Sent::Refused(refusal),
             Ok(()) => {}
         }
-        let is_plain =
-            message.key.is_none() && message.labels.is_empty() && message.dedup.is_none();
         let attributes = Attributes {
             labels: message.labels.clone(),
             dedup: dedup.map(|(name, dedup)| (name, dedup.mode)),
@@ -242,21 +243,18 @@ impl Machine {
             let today = self.operations_today(tube, self.meta.now);
             today.saturating_add(operations(body_bytes)) > most
         });
-        match is_over {
-            true => Err(Refusal::OperationsLimit),
-            false => self.has_capacity(body_bytes),
-        }
-    }
-
-    /// Whether the cluster has memory and storage for another message of this length.
-    fn has_capacity(&self, body_bytes: u32) -> Result<(), Refusal> {
-        if !self.has_bytes(message_bytes(), Purpose::Growth) {
-            Err(Refusal::MemoryFull)
-        } else if !self.has_room(body_bytes) {
+        if is_over {
+            Err(Refusal::OperationsLimit)
+        } else if !self.has_capacity(body_bytes) {
             Err(Refusal::StorageLow)
         } else {
             Ok(())
         }
+    }
+
+    /// Whether the cluster has memory and storage for another message of this length.
+    fn has_capacity(&self, body_bytes: u32) -> bool {
+        self.has_room(body_bytes) && self.has_bytes(message_bytes(), Purpose::Growth)
     }
 
     /// Whether a queue is open and its size limits allow so many more messages and bytes.
