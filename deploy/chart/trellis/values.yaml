@@ -15,7 +15,7 @@ imagePullSecrets: []
 # Replaces the release name in object names.
 fullnameOverride: ""
 
-# Server settings (docs/operations.md), such as {log_format: json, body_bytes_max: 1048576}. They override the settings that
+# Server settings (docs/reference/settings.md), such as {log_format: json, body_bytes_max: 1048576}. They override the settings that
 # the chart derives from other values. A change causes a rolling restart.
 config: {}
 
