@@ -41,6 +41,8 @@ build_javascript() {
 
 build_go() {
     (cd "$here/go" && go build -o "$cache/go/go-beanstalk" . && go build -o "$cache/go/hanging" ./hanging)
+    # The manual's examples use these packages, and compiling them would count against the test's time.
+    go build net/http encoding/json
 }
 
 build_java() {

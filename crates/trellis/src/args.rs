@@ -247,10 +247,9 @@ pub(crate) enum Command {
 /// Subcommands of `trellis token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create a token and add it to an access file.
+    /// Create a token in the cluster or in an access file.
     ///
-    /// The token is printed only once; the file stores only its hash. To revoke the token, remove its entry from the
-    /// file.
+    /// The token is printed only once; only its hash is stored.
     Create {
         /// Name of the token's owner, which is logged with each change.
         name: String,

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// Status fields in the order that is most useful for troubleshooting. docs/operations.md explains each.
+/// Status fields in the order that is most useful for troubleshooting. docs/troubleshooting.md explains each.
 const STATUS: [&[&str]; 4] = [
     &[
         "name",

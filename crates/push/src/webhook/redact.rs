@@ -6,6 +6,8 @@ use super::headers::Headers;
 
 /// Shorter header values are unlikely to be secrets, and replacing them would garble the text.
 const SECRET_BYTES_MIN: usize = 8;
+/// Far more than is stored of a response.
+const TEXT_BYTES_MAX: usize = 16 * 1024;
 
 /// The scheme, host and port of a URL, or nothing if it is invalid.
 pub fn url_origin(url: &str) -> String {
@@ -36,9 +38,12 @@ pub(super) fn response_text(body: &[u8], url: &Url, headers: &Headers) -> String
         .chain([url.path()])
         .filter(|part| part.len() > 1);
     let text = String::from_utf8_lossy(body).into_owned();
-    target
-        .chain(values)
-        .fold(text, |text, secret| text.replace(secret, "[redacted]"))
+    target.chain(values).fold(text, |text, secret| {
+        // A secret may occur in the marker itself, which would multiply the text with each replacement.
+        let mut text = text.replace(secret, "[redacted]");
+        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+        text
+    })
 }
 
 /// Reduces a delivery error to its HTTP status, if it has one, because the rest comes from the receiver.
@@ -52,6 +57,15 @@ pub(super) fn for_log(error: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_inside_the_marker_does_not_multiply_the_text() {
+        let query = format!("{}[[[[[[[[&]]]]]]]]&", "redacted&".repeat(8)).repeat(22);
+        let url: Url = format!("https://a.example/?{query}")
+            .parse()
+            .expect("a URL");
+        assert!(response_text(b"redacted", &url, &Headers::default()).len() <= TEXT_BYTES_MAX);
+    }
 
     #[test]
     fn urls_lose_their_credentials() {

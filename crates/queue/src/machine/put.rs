@@ -42,6 +42,10 @@ impl Machine {
             return Answer::Elsewhere;
         }
         let body_bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
+        // Otherwise only sends and pulls free expired records, and there may be none.
+        if self.is_memory_full() || !self.has_memory_for_job() {
+            self.forget_ended(4);
+        }
         if !self.has_room(body_bytes) {
             return Answer::OutOfMemory;
         }

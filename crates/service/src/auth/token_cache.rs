@@ -90,9 +90,11 @@ impl TokenCache {
             }
             return Ok(Some(cached.entry));
         }
+        let asked = Instant::now();
         let _lookup = cached.lookup.lock().await;
+        // Measured from this request's arrival, so that all waiters can share a lookup that takes longer than the TTL.
         match self.usable(id) {
-            Some(cached) if cached.is_fresh() || cached.failed_within(TTL) => {
+            Some(cached) if cached.confirmed + TTL > asked || cached.failed_within(TTL) => {
                 Ok(Some(cached.entry))
             }
             _ => self.refresh(local, id).await,

@@ -82,14 +82,16 @@ impl Machine {
         let before = before.map_or(0, stored_document_bytes);
         let value = replace.value.as_ref();
         let after = value.map_or(0, |value| document_bytes(&replace.name, value.len()));
-        let purpose = match replace.kind {
-            DocumentKind::Pull => Purpose::Delivery,
-            _ => Purpose::Growth,
+        // Adf cannot pull over HTTP without a document, and a new worker may need a token.
+        let (charged, purpose) = match replace.kind {
+            DocumentKind::Pull => (0, Purpose::Delivery),
+            DocumentKind::Token => (after, Purpose::Delivery),
+            _ => (after, Purpose::Growth),
         };
-        if is_new && let Some(refusal) = self.document_refusal(after, purpose) {
+        if is_new && let Some(refusal) = self.document_refusal(charged, purpose) {
             return Told::Refused(refusal);
         }
-        if !is_new && !self.may_grow(before, after) {
+        if !is_new && !self.may_grow(before, charged) {
             return Told::Refused(Refusal::MemoryFull);
         }
         let sent = match &replace.send {

@@ -74,7 +74,7 @@ impl Machine {
 
     /// Forgets memos that have ended, the oldest of the whole cluster first. Called with twice as many as
     /// a command can make, so that they never pile up, and an idle cluster has nothing to do.
-    pub(super) fn forget_ended(&mut self, most: usize) {
+    pub(in super::super) fn forget_ended(&mut self, most: usize) {
         for _ in 0..most {
             match self.memos.by_end.first() {
                 Some((until, hash)) if *until <= self.meta.now => {

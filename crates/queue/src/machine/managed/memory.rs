@@ -17,7 +17,7 @@ const LANE_BYTES: u64 = 448;
 /// The index entries of a message with a key.
 const KEYED_BYTES: u64 = 96;
 const LABEL_BYTES: u64 = 80;
-const SMALL_CHANGE_BYTES: u64 = 1_024;
+pub(super) const SMALL_CHANGE_BYTES: u64 = 1_024;
 
 /// What memory is needed for. Some uses may exceed the limit by a fraction, so that a full cluster can be observed and drained.
 #[derive(Clone, Copy, Debug)]

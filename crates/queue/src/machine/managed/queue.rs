@@ -9,7 +9,7 @@ use trellis_types::{
 use super::{
     super::Machine,
     Managed,
-    memory::{FAILURE_BYTES, queue_bytes},
+    memory::{FAILURE_BYTES, SMALL_CHANGE_BYTES, queue_bytes},
 };
 use crate::{
     Key, Outcome, TubeId,
@@ -47,7 +47,13 @@ impl Machine {
             .and_then(|tube| self.tubes.get(tube));
         let reserved = converted.map_or(0, |tube| tube.jobs().saturating_mul(FAILURE_BYTES));
         let size = queue_bytes(&set.notes).saturating_add(reserved);
-        if !self.may_grow(size_before, size) {
+        // Changing the consumer may be the only way to drain a queue.
+        let has_backlog = known
+            .and_then(|tube| self.tubes.get(tube))
+            .is_some_and(|tube| tube.has_jobs());
+        let may_drain =
+            has_backlog && !is_new && size.saturating_sub(size_before) <= SMALL_CHANGE_BYTES;
+        if !may_drain && !self.may_grow(size_before, size) {
             return Told::Refused(Refusal::MemoryFull);
         }
         let Some(tube) = self.open_tube(&set.tube) else {

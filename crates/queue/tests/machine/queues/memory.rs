@@ -1,6 +1,6 @@
 //! The memory limit of replicated state.
 
-use trellis_queue::managed::{DocumentKind, ReplaceDocument, Request};
+use trellis_queue::managed::{Dedup, DedupMode, DocumentKind, ReplaceDocument, Request};
 use trellis_types::limits::JOB_MEMORY_BYTES;
 
 use super::{super::story::put, *};
@@ -139,4 +139,66 @@ fn statistics_stop_growing_at_the_limit() {
         story.settles(ann, "mail", lease, release);
     }
     assert!(story.machine.memory_bytes() <= LIMIT + LIMIT / 32);
+}
+
+#[test]
+fn a_backlog_far_above_the_limit_can_get_a_consumer() {
+    let (mut story, ann) = small_cluster(2);
+    fill(&mut story, ann, |_| message("body"));
+    story.set(Setting::FeatureLevel(3));
+    let set = SetQueue {
+        tube: name("mail"),
+        version: None,
+        policy: twice(),
+        salt: 0,
+        notes: vec![0; 200].into(),
+    };
+    assert!(matches!(
+        story.told(ann, Command::SetQueue(Box::new(set))),
+        Told::Set { .. }
+    ));
+    let pull = ReplaceDocument {
+        kind: DocumentKind::Pull,
+        name: "1".to_owned(),
+        version: 0,
+        value: Some("{}".into()),
+        send: None,
+    };
+    assert!(matches!(
+        story.told(ann, Command::ReplaceDocument(Box::new(pull))),
+        Told::Replaced { .. }
+    ));
+}
+
+#[test]
+fn a_put_frees_expired_records() {
+    let (mut story, ann) = small_cluster(3);
+    for id in 0.. {
+        let dedup = Some(Dedup {
+            hash: [id, 0],
+            mode: DedupMode::Window,
+            window_ms: 1_000,
+        });
+        if !matches!(
+            story.sends_all(
+                ann,
+                "mail",
+                vec![Message {
+                    dedup,
+                    ..message("body")
+                }]
+            )[..],
+            [Sent::New(_)]
+        ) {
+            break;
+        }
+        story.drains(ann, "mail");
+    }
+    story.at(2);
+    for _ in 0..50 {
+        assert!(matches!(
+            story.answer(ann, put("plain", 0, 0, 60, "body")),
+            Answer::Inserted(_)
+        ));
+    }
 }
