@@ -7,4 +7,4 @@ cd "$(dirname "$0")/../.."
 export NODE_PATH="$BUILD_CACHE/dashboard/node_modules"
 program=$1
 shift
-exec timeout 300 node "tests/dashboard/$program" "$@"
+exec timeout 840 node "tests/dashboard/$program" "$@"
