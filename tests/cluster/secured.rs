@@ -180,7 +180,10 @@ fn who_can_not_prove_to_be_a_node_is_none() {
             }
         });
         passes(&nodes, 0, 1, mode);
-        assert_eq!(nodes.status(2)["ready"], false, "it takes no part");
+        let ready = wait_for("its admin port", || {
+            nodes.status(2)["ready"].as_bool().ok_or(nodes.log(2))
+        });
+        assert!(!ready, "it takes no part");
     }
     nodes.stop(2);
     certificates.set(&mut nodes, 2, "required");
