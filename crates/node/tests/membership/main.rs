@@ -249,7 +249,7 @@ fn an_older_copy_of_the_folder_stops_even_if_it_is_tried_again_and_again() {
     cluster.start_all();
     let members = cluster.node("n3").members().clone();
     let stop = cluster.on("n3", members.stopped());
-    assert!(stop.to_string().contains("holds run"), "{stop}");
+    assert!(stop.to_string().contains("it has run"), "{stop}");
     cluster.wait_ready(&["n1", "n2"]);
 }
 
@@ -280,7 +280,7 @@ fn a_disk_that_lost_acknowledged_entries_is_noticed_by_the_others() {
     cluster.start("n3");
     let members = cluster.node("n3").members().clone();
     let stop = cluster.on("n3", members.stopped());
-    assert!(stop.to_string().contains("holds log index"), "{stop}");
+    assert!(stop.to_string().contains("it has log index"), "{stop}");
 }
 
 /// Somebody cloned its machine, or restored a snapshot of it beside it.

@@ -239,11 +239,11 @@ fn an_image_in_which_something_is_there_twice_is_refused() {
 #[test]
 fn an_image_without_its_counters_is_refused() {
     assert_refused(altered(Key::Meta, |_| None), "no counters");
-    assert_refused(meta(|row| row.next_job = 6), "never given out");
+    assert_refused(meta(|row| row.next_job = 6), "never assigned");
     assert_refused(meta(|row| row.next_job = 0), "next job id");
     assert_refused(meta(|row| row.next_job = u64::MAX), "next job id");
-    assert_refused(meta(|row| row.next_tube = 2), "never given out");
-    assert_refused(meta(|row| row.next_sequence = 2), "no place");
+    assert_refused(meta(|row| row.next_tube = 2), "never assigned");
+    assert_refused(meta(|row| row.next_sequence = 2), "invalid position");
     assert_refused(meta(|row| row.next_sequence = u64::MAX), "next numbers");
     assert_refused(
         meta(|row| row.retired = vec![NodeId(9), NodeId(8)]),
@@ -254,7 +254,10 @@ fn an_image_without_its_counters_is_refused() {
 
 #[test]
 fn an_image_in_which_something_refers_to_nothing_is_refused() {
-    assert_refused(job(1, |row| row.tube = TubeId(99)), "in no tube");
+    assert_refused(
+        job(1, |row| row.tube = TubeId(99)),
+        "does not belong to a tube",
+    );
     assert_refused(altered(Key::Origin(NodeId(2)), |_| None), "");
     assert_refused(
         altered(Key::Origin(NodeId(2)), |row| {
@@ -264,7 +267,7 @@ fn an_image_in_which_something_refers_to_nothing_is_refused() {
             row.open = false;
             Some(Row::Origin(row))
         }),
-        "not at rest",
+        "still has active state",
     );
     for id in [2, 4] {
         assert_refused(
@@ -273,7 +276,7 @@ fn an_image_in_which_something_refers_to_nothing_is_refused() {
                     holder.origin = origin(7, 7);
                 }
             }),
-            "gone",
+            "no longer exists",
         );
     }
 }
@@ -286,16 +289,16 @@ fn an_image_whose_rows_contradict_each_other_is_refused() {
         job(1, |row| {
             row.state = trellis_queue::JobState::Buried { sequence: 9_999 }
         }),
-        "no place",
+        "invalid position",
     );
     let Some(Row::Job(third)) = busy().machine.row(Key::Job(JobId(3))) else {
         panic!()
     };
-    assert_refused(job(1, |row| row.state = third.state), "no place");
+    assert_refused(job(1, |row| row.state = third.state), "invalid position");
     let Some(Row::Job(fourth)) = busy().machine.row(Key::Job(JobId(4))) else {
         panic!()
     };
-    assert_refused(job(2, |row| row.state = fourth.state), "no place");
+    assert_refused(job(2, |row| row.state = fourth.state), "invalid position");
 
     // `fax`, to which both origins refer. A machine looks for them in that order.
     for wrong in [vec![origin(2, 1), origin(1, 1)], vec![origin(1, 1); 2]] {
@@ -324,7 +327,7 @@ fn an_image_whose_rows_contradict_each_other_is_refused() {
             row.sequence = second.sequence;
             Some(Row::Wait(row))
         }),
-        "no place in line",
+        "invalid position in the wait list",
     );
     assert_refused(
         altered(Key::Wait(first.session), |row| {
