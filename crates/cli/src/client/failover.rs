@@ -1,9 +1,6 @@
 //! Failover between the nodes in a list of addresses.
 
-use std::{
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use trellis_api::{Code, IDEMPOTENCY_KEY, Problem, RawRequest};
 use ureq::http::{Method, StatusCode};
@@ -13,41 +10,6 @@ use crate::exit::{Exit, Failure};
 
 /// How long a read waits for a node while another one is left to try.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The URLs of a client, of which one is used until it fails. There is at least one.
-pub(super) struct Nodes {
-    urls: Vec<String>,
-    current: AtomicUsize,
-    /// Whether the current node has responded since it became current.
-    is_responding: AtomicBool,
-}
-
-impl Nodes {
-    pub(super) fn new(urls: Vec<String>) -> Self {
-        Self {
-            urls,
-            current: AtomicUsize::new(0),
-            is_responding: AtomicBool::new(false),
-        }
-    }
-
-    /// Each node with its index, starting with the current one.
-    pub(super) fn in_turn(&self) -> impl Iterator<Item = (usize, &str)> {
-        let urls = self.urls.iter().map(String::as_str).enumerate().cycle();
-        urls.skip(self.current.load(Relaxed)).take(self.urls.len())
-    }
-
-    /// Only the first thread that sees a node fail advances; if all did, they could cycle back to that node.
-    fn advance(&self, failed: usize) {
-        let next = (failed + 1) % self.urls.len();
-        let advanced = self
-            .current
-            .compare_exchange(failed, next, Relaxed, Relaxed);
-        if advanced.is_ok() {
-            self.is_responding.store(false, Relaxed);
-        }
-    }
-}
 
 impl Client {
     /// Tries each node at most once. A write that may have been applied is repeated only if it has an idempotency key.

@@ -5,6 +5,7 @@ mod api;
 mod credentials;
 mod error;
 mod failover;
+mod nodes;
 mod transport;
 
 pub use admin::AdminResponse;

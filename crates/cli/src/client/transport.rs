@@ -12,7 +12,7 @@ use ureq::{
 
 use super::{
     credentials::{Credentials, tls, token},
-    failover::Nodes,
+    nodes::Nodes,
 };
 use crate::exit::{Exit, Failure};
 

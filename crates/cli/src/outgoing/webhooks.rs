@@ -14,7 +14,7 @@ use crate::{
     args::CommonArgs,
     client::{invalid_response, queue_name},
     exit::{Exit, Failure},
-    output::{duration, one_line, print, table::aligned},
+    output::{consumer::delivery_problem, duration, one_line, print, table::aligned},
     queues::all_queues,
 };
 
@@ -130,7 +130,7 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
     for (queue, consumer) in webhooks {
         let consumer: Consumer = serde_json::from_value(consumer).map_err(invalid_response)?;
         let state = match queue.pause_left_s {
-            0 => problem(&consumer).unwrap_or_else(|| "ok".to_owned()),
+            0 => delivery_problem(&consumer).unwrap_or_else(|| "ok".to_owned()),
             _ => "paused".to_owned(),
         };
         rows.push([
@@ -142,36 +142,6 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
     }
     print(&aligned(&rows));
     Ok(())
-}
-
-/// Why a webhook is not being delivered.
-fn problem(consumer: &Consumer) -> Option<String> {
-    let state = match (&consumer.stopped, consumer.rests_s, &consumer.last_error) {
-        (Some(reason), ..) => format!("stopped: {reason} (restart it with `trellis webhooks set`)"),
-        (_, Some(seconds), error) => format!(
-            "failing, next attempt in {}: {}",
-            duration(seconds),
-            error.as_deref().unwrap_or("the circuit breaker is open")
-        ),
-        (_, _, Some(error)) => format!("failing: {error}"),
-        _ => return None,
-    };
-    Some(one_line(&state))
-}
-
-/// The lines about the consumer in `trellis queues stats`.
-pub(crate) fn describe_consumer(consumer: &Consumer) -> String {
-    match consumer.kind {
-        ConsumerKind::Pull => return String::new(),
-        ConsumerKind::Function => return "consumer: WebSocket workers\n".to_owned(),
-        ConsumerKind::Url => {}
-    }
-    let mut text = format!("webhook: {}\n", one_line(&consumer.url));
-    if !consumer.headers.is_empty() {
-        text += &format!("webhook headers: {}\n", consumer.headers.join(", "));
-    }
-    let state = problem(consumer).unwrap_or_else(|| "ok".to_owned());
-    text + &format!("webhook state: {state}\n")
 }
 
 /// The server returns a secret only once. If that response was lost, the secret must be rotated.

@@ -1,5 +1,6 @@
 //! Text output that several commands share.
 
+pub(crate) mod consumer;
 pub(crate) mod json;
 pub(crate) mod table;
 mod text;

@@ -14,8 +14,8 @@ use crate::{
     args::{ApiArgs, CommonArgs},
     client::{Client, queue_name},
     exit::{Exit, Failure},
-    outgoing::describe_consumer,
     output::{
+        consumer::describe_consumer,
         duration, print,
         table::{QueueRow, queue_table},
     },
