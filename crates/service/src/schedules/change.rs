@@ -295,7 +295,7 @@ pub(crate) async fn run(
         path: ScheduleName(name),
         ..
     } = request;
-    let mut id = lenient_request_id(cx.raw, "run", &name);
+    let id = lenient_request_id(cx.raw, "run", &name);
     let mut attempts = 1;
     let sent = loop {
         let (mut schedule, mut version) = find(cx.local, &name).await?;
@@ -318,8 +318,6 @@ pub(crate) async fn run(
             Err(problem) if problem.code() == Code::Conflict && attempts < ATTEMPTS_MAX => {
                 attempts += 1
             }
-            // There is no room to record the key. Earlier releases ran the schedule in this case.
-            Err(problem) if problem.code() == Code::MemoryFull && id.is_some() => id = None,
             result => break result?,
         }
     };
