@@ -244,7 +244,7 @@ pub const KINDS: &[Kind] = &[
     Kind::new("sync-fails", 27, "one fsync of a leader's log fails", || Box::new(disks::SyncFails::default())).disks(),
     Kind::new("sync-hangs", 28, "fsync of the leader's log hangs", || Box::new(disks::SyncHangs::default())).disks().slow().unkillable(),
     Kind::new("disk-slow", 29, "a follower's disk is a hundred times slower", || Box::new(disks::Slow::default())).disks().slow(),
-    Kind::new("disk-low", 30, "a node's disk falls below its mark", || Box::new(room::Low::default())).volumes().slow(),
+    Kind::new("disk-low", 30, "the disks of a majority are low on space", || Box::new(room::Low::default())).volumes().slow(),
     Kind::new("disk-full", 30, "a node's disk is full to the last byte", || Box::new(room::Full::default())).volumes().slow(),
     Kind::new("power-cut", 31, "the power of one node goes, and what it had not synced", || Box::new(disks::PowerCut::of(1))).disks(),
     Kind::new("power-cut-all", 31, "the power of all nodes goes at once", || Box::new(disks::PowerCut::of(3))).disks().outage(),

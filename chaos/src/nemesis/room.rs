@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use rand::rngs::StdRng;
+use rand::{rngs::StdRng, seq::IndexedRandom as _};
 use trellis_checker::history::NodeEvent;
 
 use super::{Broken, Nemesis};
@@ -28,31 +28,30 @@ fn puts_refused(arena: &mut Arena, wanted: bool) -> Result<()> {
     })
 }
 
-/// A disk below its mark: puts are refused in the whole cluster, all else goes on.
+/// The disks of a majority are low on space, so puts are refused. A single node would be excluded instead.
 #[derive(Debug, Default)]
 pub(super) struct Low {
-    node: Option<usize>,
+    nodes: Vec<usize>,
 }
 
 impl Nemesis for Low {
     fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = arena.follower(random)?;
-        arena.volume(node)?.fill(LOW_BYTES)?;
-        self.node = Some(node);
+        let members = arena.members();
+        let majority = members.choose_multiple(random, members.len() / 2 + 1);
+        self.nodes = majority.copied().collect();
+        for node in &self.nodes {
+            arena.volume(*node)?.fill(LOW_BYTES)?;
+        }
         puts_refused(arena, true)?;
-        let seen = format!(
-            "{}: {} MiB left, puts are refused",
-            name(node),
-            arena.volume(node)?.free()? >> 20
-        );
-        Ok(Broken::new([node], seen))
+        let names: Vec<_> = self.nodes.iter().map(|node| name(*node)).collect();
+        let seen = format!("{}: low on space, puts are refused", names.join(", "));
+        Ok(Broken::new(self.nodes.clone(), seen))
     }
 
     fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
-        let Some(node) = self.node.take() else {
-            return Ok(());
-        };
-        arena.volume(node)?.clear()?;
+        for node in std::mem::take(&mut self.nodes) {
+            arena.volume(node)?.clear()?;
+        }
         puts_refused(arena, false)
     }
 }

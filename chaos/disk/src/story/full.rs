@@ -59,7 +59,7 @@ fn delete(address: SocketAddr, job: JobId) -> Result<Reply> {
     Ok(client.ask(&Request::Delete(job))?)
 }
 
-/// A node's disk falls below its mark and gets room again. Who looks on here puts jobs of its own, so nothing else is
+/// The disks of both followers run low and get room again. Who looks on here puts jobs of its own, so nothing else is
 /// recorded; a recorded load meets the same in `make chaos STORY=disk-low`.
 pub(super) fn low(scene: &Scene) -> Result<Told> {
     let mut plan = scene.plan.clone();
@@ -69,16 +69,19 @@ pub(super) fn low(scene: &Scene) -> Result<Told> {
     ];
     let cluster = Cluster::start(plan)?;
     let leader = cluster.leader(&[0, 1, 2])?;
-    let (poor, other) = ((leader + 1) % NODES, (leader + 2) % NODES);
+    // A single node that is low on space would be excluded, and puts would continue.
+    let (low, other) = ([(leader + 1) % NODES, (leader + 2) % NODES], leader);
     let mut jobs = Vec::new();
     for _ in 0..3 {
         jobs.push(job(cluster.clients(other))?);
     }
 
-    std::fs::File::create(cluster.disk(poor).path().join("ballast"))?.set_len(BALLAST_BYTES)?;
-    let used = cluster.disk(poor).tell("room all")?["used"].as_u64();
-    let room = used.unwrap_or_default() + LEFT_BYTES;
-    cluster.disk(poor).tell(&format!("room {room}"))?;
+    for poor in low {
+        std::fs::File::create(cluster.disk(poor).path().join("ballast"))?.set_len(BALLAST_BYTES)?;
+        let used = cluster.disk(poor).tell("room all")?["used"].as_u64();
+        let room = used.unwrap_or_default() + LEFT_BYTES;
+        cluster.disk(poor).tell(&format!("room {room}"))?;
+    }
     let begin = Instant::now();
     let refused = within("puts to be refused", TURNS_WITHIN, || {
         Ok(put(cluster.clients(other), b"refused?")? == Reply::OutOfMemory)
@@ -93,7 +96,9 @@ pub(super) fn low(scene: &Scene) -> Result<Told> {
     }
     let named = cluster.status(other)?.to_string();
 
-    cluster.disk(poor).tell("room all")?;
+    for poor in low {
+        cluster.disk(poor).tell("room all")?;
+    }
     let lasted = begin.elapsed();
     let taken = within("puts to be taken again", TURNS_WITHIN, || {
         match put(cluster.clients(other), b"taken?")? {
@@ -109,7 +114,7 @@ pub(super) fn low(scene: &Scene) -> Result<Told> {
         kind: scene.name.to_owned(),
         with: None,
         seen: format!("{LEFT_BYTES} bytes free"),
-        nodes: vec![Cluster::name(poor)],
+        nodes: low.map(Cluster::name).to_vec(),
         from: 0,
         to: lasted.as_nanos() as u64,
         gap_ms: 0,

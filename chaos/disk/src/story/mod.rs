@@ -139,7 +139,7 @@ const STORIES: &[Story] = &[
     Story {
         name: "disk-low",
         broken: false,
-        what: "a node's disk falls below its mark: puts refused, deletes possible",
+        what: "the disks of a majority are low on space: puts refused, deletes possible",
         tell: full::low,
     },
     Story {
