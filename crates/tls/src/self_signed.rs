@@ -1,7 +1,7 @@
 //! Accepts a server certificate that is itself a trusted CA, as OpenSSL does.
 //!
 //! `openssl req -x509` marks a self-signed certificate as a CA, and rustls refuses a CA as a server certificate.
-//! Accepting it grants nothing new: whoever has the key of a trusted CA can issue a certificate for any name.
+//! Accepting it does not extend trust: the holder of a trusted CA key can already issue a certificate for any name.
 
 use rustls::{
     DigitallySignedStruct, Error, SignatureScheme,
