@@ -28,7 +28,9 @@ struct Inner {
     /// Whether there is anything without it.
     required: bool,
     troubles: Mutex<BTreeMap<String, String>>,
-    log: RateLimitedLog,
+    outgoing_log: RateLimitedLog,
+    /// Separate, because the frequent retries of outgoing connections would hide the rarer refusals.
+    incoming_log: RateLimitedLog,
 }
 
 /// How connections between nodes are protected, as one node finds it.
@@ -48,7 +50,8 @@ impl Secured {
             tls,
             required,
             troubles: Mutex::default(),
-            log: RateLimitedLog::new("peer connections are not using TLS"),
+            outgoing_log: RateLimitedLog::new("peer connections are not using TLS"),
+            incoming_log: RateLimitedLog::new("refusing peer connections"),
         }))
     }
 }
@@ -72,7 +75,9 @@ impl Network for Secured {
                 Err(_) => return Err(io::ErrorKind::TimedOut.into()),
             };
             if this.0.required {
-                this.0.log.note(&format_args!("{address}: {no_tls}"));
+                this.0
+                    .outgoing_log
+                    .note(&format_args!("{address}: {no_tls}"));
                 return Err(io::Error::new(
                     io::ErrorKind::PermissionDenied,
                     format!("cannot establish TLS: {no_tls}"),
@@ -81,7 +86,7 @@ impl Network for Secured {
             // A member that has none yet is no trouble: its own word says so.
             if !no_tls.is_plain {
                 this.0
-                    .log
+                    .outgoing_log
                     .note(&format_args!("{address}: {no_tls}; continuing without TLS"));
                 this.0.troubles.lock().insert(address.clone(), no_tls.why);
             }
@@ -152,7 +157,8 @@ impl Secured {
     /// What becomes of somebody who has connected; `None` if that is nothing.
     async fn greet(&self, stream: TcpStream) -> Option<PeerStream> {
         let from = stream.peer_addr().ok()?.ip();
-        let refuse = |why: &dyn fmt::Display| self.0.log.note(&format_args!("{from}: {why}"));
+        let refuse =
+            |why: &dyn fmt::Display| self.0.incoming_log.note(&format_args!("{from}: {why}"));
         // Gone without a word: somebody looks whether a process listens.
         match begins_with_tls(&stream).await.ok()?? {
             true => match self.0.tls.accept(stream).await {
