@@ -19,18 +19,25 @@ const END_WITHIN: Duration = Duration::from_secs(5);
 /// After a failure there is nothing to wait for.
 const FAIL_WITHIN: Duration = Duration::from_secs(1);
 
+/// Resolving the symbols of a backtrace takes seconds on a busy machine. The thread keeps its locks meanwhile.
+const BACKTRACE_WITHIN: Duration = Duration::from_secs(30);
+
 /// From now on a failed disk and a defect end the process, each with its own code.
 pub(super) fn on_failure() {
     trellis_consensus::on_fail_stop(|reason| {
-        begin(Exit::Disk);
+        begin(Exit::Disk, FAIL_WITHIN);
         end(
             Exit::Disk,
             format_args!("{reason}; the node is stopping immediately because its disk failed"),
         );
     });
+    let within = match std::env::var_os("RUST_BACKTRACE") {
+        Some(style) if style != "0" => BACKTRACE_WITHIN,
+        _ => FAIL_WITHIN,
+    };
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        begin(Exit::Defect);
+        begin(Exit::Defect, within);
         if telemetry::speaks_json() {
             let thread = thread::current();
             let name = thread.name().unwrap_or("unnamed");
@@ -48,7 +55,7 @@ pub(super) fn on_failure() {
 
 /// The data folder is damaged and quarantined: ends the process.
 pub(super) fn damaged(reason: &str) {
-    begin(Exit::Damaged);
+    begin(Exit::Damaged, FAIL_WITHIN);
     end(
         Exit::Damaged,
         format_args!(
@@ -60,7 +67,7 @@ pub(super) fn damaged(reason: &str) {
 
 /// The first failure is the reason; what others meet until the process is gone are its consequences, and waits here for
 /// the end. An operator (and a supervisor's log) finds one reason, as the last line.
-fn begin(exit: Exit) {
+fn begin(exit: Exit, within: Duration) {
     static FAILED: AtomicBool = AtomicBool::new(false);
     if FAILED.swap(true, Ordering::SeqCst) {
         loop {
@@ -68,7 +75,7 @@ fn begin(exit: Exit) {
         }
     }
     // Before the first word: standard error may be a pipe that is full and that nobody reads.
-    watch(FAIL_WITHIN, exit);
+    watch(within, exit);
     telemetry::fall_silent();
 }
 
@@ -146,6 +153,7 @@ mod tests {
             return;
         }
         let ended = failing("a_panic_in_any_thread_ends_the_process_and_says_so")
+            .env("RUST_BACKTRACE", "1")
             .output()
             .expect("it starts");
         let said = String::from_utf8_lossy(&ended.stderr);
