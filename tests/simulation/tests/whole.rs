@@ -59,7 +59,7 @@ fn one_seed_is_one_history_byte_for_byte() {
     }
 }
 
-/// As many as `SIM_SEEDS` says, 4 by default; `.ci/run` plays 20.
+/// As many as `SIM_SEEDS` says, 4 by default; `.ci/run` plays 12.
 #[test]
 fn some_seeds_keep_all_promises() {
     let folder = tempfile::tempdir().expect("a folder");

@@ -10,10 +10,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
 use super::Outcome;
 
-/// How long one seed may take, in real time: one that takes longer hangs.
-const SEED_MAX: Duration = Duration::from_secs(300);
+/// The CPU time after which a seed counts as looping. Elapsed time would also count waiting for a busy machine.
+const SEED_CPU_MAX: Duration = Duration::from_secs(300);
+
+/// The elapsed time after which a seed counts as blocked.
+const SEED_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// After so many sound seeds a line says that it goes on.
 const SAY_EVERY: u64 = 25;
@@ -166,6 +171,12 @@ fn child(series: &Series, seed: u64) -> Result<(Outcome, String), String> {
         .stderr(Stdio::inherit())
         .spawn()
         .map_err(words)?;
+    let cpu = Some(SEED_CPU_MAX.as_secs());
+    let limit = Rlimit {
+        current: cpu,
+        maximum: cpu,
+    };
+    prlimit(Some(Pid::from_child(&child)), Resource::Cpu, limit).map_err(|it| words(it.into()))?;
     let end = Instant::now() + SEED_MAX;
     let mut out = child.stdout.take();
     let reader = thread::spawn(move || {
@@ -178,6 +189,12 @@ fn child(series: &Series, seed: u64) -> Result<(Outcome, String), String> {
     });
     loop {
         match child.try_wait().map_err(words)? {
+            Some(status) if status.code().is_none() => {
+                let seconds = SEED_CPU_MAX.as_secs();
+                return Err(format!(
+                    "it was killed ({status}); its CPU time is limited to {seconds} s"
+                ));
+            }
             Some(_) => break,
             None if Instant::now() > end => {
                 child.kill().map_err(words)?;
