@@ -49,52 +49,52 @@ macro_rules! bugs {
 bugs! {
     DedupeNotInSnapshot {
         "dedupe-not-in-snapshot",
-        does: "The rows of a machine do not hold the last batch of an origin.",
+        does: "The stored state omits the last batch number of each origin.",
         like: "A batch that is sent again after a restart is carried out twice: deduplication that only memory knows.",
     }
     IdCounterNotInSnapshot {
         "id-counter-not-in-snapshot",
-        does: "The next job id is taken from the jobs that are there.",
+        does: "After a restart, the next job ID is derived from the existing jobs.",
         like: "Ids are given out again after a restart: MySQL bug 199.",
     }
     MapOrderInApply {
         "map-order-in-apply",
-        does: "Holds of a closed session return in an order that each process draws.",
+        does: "Reservations of a closed session are released in hash map order.",
         like: "Replicas part without an error: a hash map walked through inside a replicated state machine.",
     }
     GrantToDeadSession {
         "grant-to-dead-session",
-        does: "A closed session stays in line.",
+        does: "A closed session remains in the wait queue.",
         like: "A job is handed to a client that is gone: consumers left behind by a closed connection.",
     }
     HoldsBeforeWaits {
         "holds-before-waits",
-        does: "When an origin ends its holds return while it still waits.",
+        does: "When an origin ends, its reservations are released before its waiters are removed.",
         like: "A dead node swallows its own jobs again: a lease taken apart in the wrong order.",
     }
     SuspendedWaitsOffered {
         "suspended-waits-offered",
-        does: "Waiters of a silent node are offered jobs.",
+        does: "Workers on an unreachable node are offered jobs.",
         like: "Messages pushed to a consumer behind a partition.",
     }
     ResumeOffersNothing {
         "resume-offers-nothing",
-        does: "A node that is back is offered nothing of what became ready meanwhile.",
+        does: "A node that reconnects is not offered the jobs that became ready in the meantime.",
         like: "A consumer that hangs beside a full queue after a fail-over.",
     }
     DeliversWithoutLease {
         "delivers-without-lease",
-        does: "A client is told of a job although its node's delivery lease is over.",
+        does: "A job is delivered although the node's delivery lease has expired.",
         like: "A worker behind a partition starts on a job that the others have given away: a lease that nobody looks at.",
     }
     LeaseOutlivesItsEnd {
         "lease-outlives-its-end",
-        does: "A delivery lease is extended while what was given after it is being taken back.",
+        does: "A delivery lease is extended while its jobs are being reclaimed.",
         like: "Two owners for a moment: a lease renewed between the decision to end it and the end.",
     }
     StaleJobTold {
         "stale-job-told",
-        does: "A job that lay at a frozen node is told to its client although its group has given it to another.",
+        does: "A node that was paused delivers a job that its group has given to another worker.",
         like: "Two workers after a long pause of one machine: a lease that is looked at before the wait, not behind it.",
     }
     TakesEverywhere {
@@ -104,62 +104,62 @@ bugs! {
     }
     PutIgnoresOwner {
         "put-ignores-owner",
-        does: "A group takes new jobs of a tube that belongs to another.",
+        does: "A group accepts jobs for a tube that another group owns.",
         like: "A job in a partition that nobody reads: writes with an old map of the cluster.",
     }
     StaleOwnerSettles {
         "stale-owner-settles",
-        does: "Who does not hold a job may release, bury or touch it in the hands of another.",
+        does: "A client can release, bury or touch a job that another client has reserved.",
         like: "A lock without a fencing token: the locks of etcd, Jepsen 2020.",
     }
     TtrNotInSnapshot {
         "ttr-not-in-snapshot",
-        does: "Holds that come from a snapshot have no end.",
+        does: "Reservations loaded from a snapshot never time out.",
         like: "A lease without an end after a restart: timers that only memory knows.",
     }
     BatchHoleAccepted {
         "batch-hole-accepted",
-        does: "A batch is carried out although one before it is missing.",
+        does: "A batch is applied although an earlier one is missing.",
         like: "Operations overtake each other when they are sent again: a producer without a sequence check.",
     }
     AcknowledgedBeforeFsync {
         "acknowledged-before-fsync",
-        does: "The log says that an entry is durable before it is.",
+        does: "The log reports an entry as durable before it is synced.",
         like: "Acknowledged writes lost at a power cut: NATS JetStream, Jepsen 2025.",
     }
     FsyncSkipped {
         "fsync-skipped",
-        does: "The log is written and not synced.",
+        does: "The log is written but not synced.",
         like: "The same, one layer below: write-ahead logs synced once a second.",
     }
     FsyncErrorTrusted {
         "fsync-error-trusted",
-        does: "A write of the log that failed is done again, and believed.",
+        does: "A failed log write is retried and treated as successful.",
         like: "Pages that a failed fsync dropped: PostgreSQL 2018; Rebello et al., ATC 2020.",
     }
     VoteNotPersisted {
         "vote-not-persisted",
-        does: "A vote is given and not stored.",
+        does: "A vote is granted but not stored.",
         like: "Two leaders in one term: against the first rule of Raft's figure 2.",
     }
     AppliedIndexNotAtomic {
         "applied-index-not-atomic",
-        does: "The applied index is written behind the state, in a write of its own.",
+        does: "The applied index and the state are written separately.",
         like: "Entries applied twice after a crash: etcd issue 13766.",
     }
     LogHoleAccepted {
         "log-hole-accepted",
-        does: "An append that leaves a hole in the log is taken.",
+        does: "An append that leaves a gap in the log is accepted.",
         like: "A leader's failed read becomes a hole on its followers: openraft issue 1795.",
     }
     TornTailInTheMiddle {
         "torn-tail-in-the-middle",
-        does: "Damage anywhere in the log is taken for a torn tail.",
+        does: "Corruption anywhere in the log is treated as an incomplete last write.",
         like: "Committed entries dropped silently: Alagappan et al., FAST 2018.",
     }
     PurgeBeforeDurable {
         "purge-before-durable",
-        does: "The log is purged although no state on disk covers it.",
+        does: "The log is purged beyond the state on disk.",
         like: "Nothing left to replay after a power cut.",
     }
     StateAheadOfLog {
@@ -169,112 +169,112 @@ bugs! {
     }
     SnapshotNotChecked {
         "snapshot-not-checked",
-        does: "A snapshot is taken in whatever its checksums say.",
+        does: "A snapshot is installed without verifying its checksums.",
         like: "A damaged snapshot replaces a sound state: NATS issue 7556.",
     }
     RemovedMemberVotes {
         "removed-member-votes",
-        does: "A membership with one node less is not stored.",
+        does: "The removal of a member is not stored.",
         like: "A member that is none counts for a majority after a restart: openraft issue 1808.",
     }
     WallClockOfLeader {
         "wall-clock-of-leader",
-        does: "A new leader takes the time from its wall clock.",
+        does: "A new leader takes the cluster time from its wall clock.",
         like: "A stepped clock ends leases at once or never, at the next fail-over.",
     }
     IsolatedLeaderServes {
         "isolated-leader-serves",
-        does: "A leader that no majority acknowledges goes on as if one did.",
+        does: "A leader keeps serving after it has lost its majority.",
         like: "An old leader that serves: etcd issue 20418.",
     }
     SleepingLeaderExpires {
         "sleeping-leader-expires",
-        does: "A leader that slept takes its own sleep for the silence of the others.",
+        does: "A leader that was paused treats the other nodes as unreachable.",
         like: "Live leases expired by a node that was paused.",
     }
     ReadWithoutIndex {
         "read-without-index",
-        does: "A read is answered from what the node happens to have.",
+        does: "A read is served from local state without a read index.",
         like: "Stale reads: etcd and Consul, Jepsen 2014.",
     }
     DeleteBeforeCommit {
         "delete-before-commit",
-        does: "A delete is acknowledged when it is sent.",
+        does: "A delete is acknowledged before it is committed.",
         like: "A deleted job comes back after a fail-over: an acknowledgement without a majority.",
     }
     TtrLostAtFailover {
         "ttr-lost-at-failover",
-        does: "A later leader lets nothing fall due by itself.",
+        does: "A new leader does not fire deadlines.",
         like: "Time-outs that end with the leader who counted them: etcd issue 9888.",
     }
     StaleDiskVotes {
         "stale-disk-votes",
-        does: "A node whose disk is an old copy takes part.",
+        does: "A node votes although its disk is an old copy.",
         like: "Committed entries outvoted by a restored volume.",
     }
     CopyTakesPart {
         "copy-takes-part",
-        does: "A process that runs on a copied data folder counts as the node that it was copied from.",
+        does: "A process on a copied data directory is accepted as the original node.",
         like: "A restored or cloned member beside the living one: two votes, or two clusters, under one identity.",
     }
     DeathUncounted {
         "death-uncounted",
-        does: "A message that is given up is not counted.",
+        does: "A message that has used up its retries is not counted.",
         like: "Jobs that vanish without a trace in any figure.",
     }
     NodeLossIsFailure {
         "node-loss-is-failure",
-        does: "What a dead node's workers held has failed.",
+        does: "The loss of a node counts as a failure of its workers' messages.",
         like: "Retries used up by a rolling restart: jobs that die although no worker failed.",
     }
     OldLeaseSettles {
         "old-lease-settles",
-        does: "Who had a message before may still say that it is done.",
+        does: "An old lease can acknowledge a message that another worker has.",
         like: "An acknowledgement without a fencing token: a message deleted while another worker has it.",
     }
     FreedPlaceServesNobody {
         "freed-place-serves-nobody",
-        does: "A place in flight that becomes free is offered to nobody who waits.",
+        does: "A concurrency slot that becomes free is not offered to waiting workers.",
         like: "A queue with a limit that stands still beside idle workers.",
     }
     ConcurrencyIgnored {
         "concurrency-ignored",
-        does: "A queue's limit of messages in flight is not looked at.",
+        does: "A queue's concurrency limit is ignored.",
         like: "A downstream service overrun by its own queue.",
     }
     OrderLostInBackOff {
         "order-lost-in-back-off",
-        does: "While a message of an ordered key rests after a failure the next one starts.",
+        does: "The next message of an ordered key starts while the previous one is in backoff.",
         like: "Order within a group that holds only as long as nothing fails.",
     }
     TurnsIgnored {
         "turns-ignored",
-        does: "Keys that take turns are served by age.",
+        does: "A fair queue delivers by age instead of rotating between keys.",
         like: "One tenant's backlog in front of everybody else's first message.",
     }
     BucketNeverEmpty {
         "bucket-never-empty",
-        does: "A queue's rate is counted and never enforced.",
+        does: "A queue's rate limit is not enforced.",
         like: "A rate limit that limits nothing.",
     }
     DuplicateTaken {
         "duplicate-taken",
-        does: "A second message of the same is taken as new.",
+        does: "A message with a repeated deduplication ID is accepted.",
         like: "A customer who gets the same mail twice.",
     }
     RequestForgotten {
         "request-forgotten",
-        does: "A request's name is not remembered.",
+        does: "An idempotency key is not stored.",
         like: "Doubles after each lost answer.",
     }
     ExpiresEarly {
         "expires-early",
-        does: "Messages go when half of their time is over.",
+        does: "Messages expire after half of their retention period.",
         like: "Retention that counts from the wrong moment.",
     }
     LoopUnseen {
         "loop-unseen",
-        does: "A dead-letter queue is checked, and not where it leads.",
+        does: "A cycle of dead-letter queues is accepted.",
         like: "Dead letters that go round for ever.",
     }
 }
