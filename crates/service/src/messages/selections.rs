@@ -276,34 +276,52 @@ impl Selection {
         if let Some(covered) = self.covered {
             return Ok(covered == arrivals);
         }
-        for state in STATES {
-            let mut next = Some(Position::default());
-            while let Some(position) = next {
-                let selection = self.clone();
-                let found = local.read_linearizable(move |replica| {
-                    let is_excluded = |view: &MessageView| {
-                        view.queue == selection.queue
-                            && !(selection.matches(view)
-                                && replica.machine.had_arrived(view.job, selection.before()))
-                    };
-                    search(
-                        replica,
-                        &selection.queue,
-                        state,
-                        position,
-                        (1, EXAMINED_MAX),
-                        is_excluded,
-                    )
-                });
-                next = match found.await? {
-                    Some(found) if !found.messages.is_empty() => return Ok(false),
-                    found => found.and_then(|found| found.next),
-                };
+        let mut search = (0, Position::default());
+        while search.0 < STATES.len() {
+            let selection = self.clone();
+            let read = local.read_linearizable(move |replica| selection.cover(replica, search));
+            match read.await? {
+                Some(next) => search = next,
+                None => return Ok(false),
             }
         }
         self.covered = Some(arrivals);
         (self.state, self.filter, self.made.1) = (None, Filter::default(), u64::MAX);
         Ok(true)
+    }
+
+    /// Continues the search for a message that is not selected. Returns where to go on, or `None` if it found one.
+    ///
+    /// One read covers as many states as it can, because a message may change its state between two reads.
+    fn cover(
+        &self,
+        replica: &StateView<'_>,
+        (mut state, mut position): (usize, Position),
+    ) -> Option<(usize, Position)> {
+        let is_excluded = |view: &MessageView| {
+            view.queue == self.queue
+                && !(self.matches(view) && replica.machine.had_arrived(view.job, self.before()))
+        };
+        let mut budget = EXAMINED_MAX;
+        while state < STATES.len() && budget > 0 {
+            let bounds = (1, budget);
+            match search(
+                replica,
+                &self.queue,
+                STATES[state],
+                position,
+                bounds,
+                is_excluded,
+            ) {
+                Some(found) if !found.messages.is_empty() => return None,
+                Some(Found {
+                    next: Some(next), ..
+                }) => return Some((state, next)),
+                found => budget = budget.saturating_sub(found.map_or(0, |it| it.examined)),
+            }
+            (state, position) = (state + 1, Position::default());
+        }
+        Some((state, position))
     }
 
     /// The next page, which may be empty; `None` at the end.
