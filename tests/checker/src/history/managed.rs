@@ -52,6 +52,10 @@ pub enum Event {
     },
     /// A queue was deleted, and so many jobs were left under its name.
     Deleted { left: u64 },
+    /// The scenario's URL schedule was asked, once, to change its URL and its body to those with this number.
+    UrlChanged { change: u32, acknowledged: bool },
+    /// A run of that schedule delivered this body to this URL. Afterwards the schedule had the body `stored`.
+    UrlRun { body: u32, url: u32, stored: u32 },
     /// The cluster gave a response that the API does not allow here.
     Unexpected { response: String },
     /// The scenario is complete.

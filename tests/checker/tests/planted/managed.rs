@@ -326,6 +326,25 @@ fn a_replaced_consumer_gets_no_new_message() {
 }
 
 #[test]
+fn the_url_and_the_body_of_a_schedule_change_together() {
+    let changed = |acknowledged| {
+        history(|_| {}).event(Event::UrlChanged {
+            change: 1,
+            acknowledged,
+        })
+    };
+    let run = |body, url, stored| Event::UrlRun { body, url, stored };
+    changed(true).event(run(1, 1, 1)).is_sound();
+    changed(true).event(run(0, 0, 0)).violates(&[M5]);
+    for sound in [run(0, 0, 0), run(1, 1, 1), run(0, 1, 1)] {
+        changed(false).event(sound).is_sound();
+    }
+    for partial in [run(1, 0, 1), run(0, 1, 0)] {
+        changed(false).event(partial).violates(&[M5]);
+    }
+}
+
+#[test]
 fn the_breaker_starves_no_untried_message() {
     let sent = history(|it| it.consumers = vec![Consumer::Webhook]);
     sent.wait(60).work(0, Ack).is_sound();

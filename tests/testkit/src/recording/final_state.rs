@@ -8,7 +8,7 @@ use trellis_checker::{
     history::{FinalState, JobStats},
     workload::scenario::QUEUE_PREFIX,
 };
-use trellis_types::{JobId, TubeName, limits};
+use trellis_types::{JobId, SCHEDULE_QUEUE_PREFIX, TubeName, limits};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{Place, Shared, connection::Connection, told::Yaml};
@@ -77,14 +77,14 @@ async fn try_read<P: Place>(
         }
     }
     // Managed queues are audited by their scenarios.
-    jobs.retain(|job| !job.tube.as_str().starts_with(QUEUE_PREFIX));
+    jobs.retain(|job| !is_managed(job.tube.as_str()));
     jobs.sort_by_key(|job| job.job);
     let names = match connection.ask(Request::ListTubes, ANSWER_MAX).await {
         Ok(Reply::Ok(text)) => Yaml::list(&text),
         other => return Err(format!("list-tubes: {other:?}")),
     };
     let mut tubes = Vec::new();
-    for name in names.iter().filter(|name| !name.starts_with(QUEUE_PREFIX)) {
+    for name in names.iter().filter(|name| !is_managed(name)) {
         let name = TubeName::parse(name.as_bytes()).map_err(|error| error.to_string())?;
         match connection.ask(Request::StatsTube(name), ANSWER_MAX).await {
             Ok(Reply::Ok(text)) => tubes.extend(Yaml::read(&text).tube()),
@@ -135,4 +135,10 @@ async fn ask<S: AsyncRead + AsyncWrite + Unpin>(
         }
     }
     Ok(open)
+}
+
+/// Whether a queue belongs to a scenario, or to one of its schedules.
+fn is_managed(name: &str) -> bool {
+    let name = name.strip_prefix(SCHEDULE_QUEUE_PREFIX).unwrap_or(name);
+    name.starts_with(QUEUE_PREFIX)
 }

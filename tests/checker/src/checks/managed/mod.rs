@@ -34,6 +34,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
                 timing::retention(&trace),
                 webhooks::replaced(&trace),
                 webhooks::starved(&trace),
+                webhooks::url_changes(&trace, coverage),
             ]);
         }
         findings.extend(results.into_iter().filter_map(Result::err));

@@ -1,9 +1,9 @@
 //! M5: consumer changes and the circuit breaker. The cost of an outage is checked in `blame`.
 
-use super::trace::Trace;
+use super::{count, trace::Trace};
 use crate::{
-    Finding, Invariant,
-    history::SECOND,
+    Coverage, Finding, Invariant,
+    history::{SECOND, managed::Event},
     workload::scenario::{Consumer, Operation},
 };
 
@@ -24,6 +24,46 @@ pub(super) fn replaced(trace: &Trace<'_>) -> Result<(), Finding> {
                 "a new message went to the old consumer",
                 &[life],
             );
+        }
+    }
+    Ok(())
+}
+
+/// A change to a schedule's URL and body takes effect as a whole or not at all.
+pub(super) fn url_changes(trace: &Trace<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+    // An unacknowledged change may take effect at any later time, but only once.
+    let (mut current, mut uncertain) = (0, Vec::new());
+    for &(at, ref event) in trace.events {
+        match *event {
+            Event::UrlChanged {
+                change,
+                acknowledged,
+            } => {
+                count(coverage, "URL changes of schedules", 1);
+                count(
+                    coverage,
+                    "URL changes of schedules, unacknowledged",
+                    (!acknowledged).into(),
+                );
+                match acknowledged {
+                    true => current = change,
+                    false => uncertain.push(change),
+                }
+            }
+            Event::UrlRun { body, url, stored } => {
+                let is_possible = |change| change == current || uncertain.contains(&change);
+                // The URLs differ rightly only if a late change came between the run and its delivery.
+                if ![body, url, stored].into_iter().all(is_possible)
+                    || (url != body && stored == body)
+                {
+                    let words = format!(
+                        "after change {current} of its schedule, a run delivered body {body} to URL {url}, and the \
+                         schedule has body {stored}"
+                    );
+                    return trace.violation(Invariant::M5, at, &words, &[]);
+                }
+            }
+            _ => {}
         }
     }
     Ok(())

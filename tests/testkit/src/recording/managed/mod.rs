@@ -5,6 +5,7 @@ mod http;
 mod operator;
 mod producer;
 mod receiver;
+mod url_schedule;
 mod websocket;
 mod workers;
 
@@ -84,7 +85,9 @@ impl Load {
                 let scenario = Scenario::draw(self.seed, number, self.groups, level);
                 let context = Context::begin(shared.clone(), number, scenario, level, self.nodes);
                 running.spawn(async move {
-                    if let Err(response) = operator::play(&context).await {
+                    let results =
+                        tokio::join!(biased; operator::play(&context), url_schedule::play(&context));
+                    for response in [results.0, results.1].into_iter().filter_map(Result::err) {
                         context.record(Event::Unexpected { response });
                     }
                     context.record(Event::Ended);

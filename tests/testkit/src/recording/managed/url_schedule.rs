@@ -1,0 +1,144 @@
+//! Changes the URL and the body of a schedule together, and records where each run arrives.
+//!
+//! Such a change takes several log entries. Each is requested only once, so that the cluster has to complete or ignore
+//! one that a fault interrupts.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use serde_json::json;
+use tokio::{task::JoinSet, time::sleep};
+use trellis_checker::history::managed::Event;
+use trellis_types::SCHEDULE_QUEUE_PREFIX;
+
+use super::{
+    Endpoint, Place, Responder,
+    context::Context,
+    http::{Request, number},
+};
+
+const CHANGES: u32 = 24;
+/// So many changes are followed by one run, unless the outcome of one is unknown.
+const CHANGES_PER_RUN: u32 = 6;
+const POLL: Duration = Duration::from_millis(200);
+
+/// The body and the URL of each message's first delivery, by message ID. Both are numbered by their change.
+type Deliveries = Arc<Mutex<BTreeMap<String, (Option<u32>, u32)>>>;
+
+struct Schedule<'a, P> {
+    context: &'a Context<P>,
+    path: String,
+    /// The schedule's own queue, encoded for a path.
+    queue: String,
+    urls: Vec<String>,
+    deliveries: Deliveries,
+    /// Cancelled when the schedule is dropped.
+    receivers: JoinSet<()>,
+}
+
+pub(super) async fn play<P: Place>(context: &Context<P>) -> Result<(), String> {
+    // Earlier releases do not make these changes atomically.
+    if context.level < 3 || context.number % 4 != 1 {
+        return Ok(());
+    }
+    let name = context.name("url");
+    let mut schedule = Schedule {
+        context,
+        path: format!("schedules/{name}"),
+        queue: format!("{SCHEDULE_QUEUE_PREFIX}{name}").replace('/', "%2F"),
+        urls: Vec::new(),
+        deliveries: Deliveries::default(),
+        receivers: JoinSet::new(),
+    };
+    let create = schedule.prepare(0)?.header("if-none-match", "*");
+    context.expect(create, &["conflict"]).await?;
+    for change in 1..=CHANGES {
+        let response = context.once(&schedule.prepare(change)?).await;
+        let acknowledged = response.is_some_and(|response| response.status < 300);
+        context.record(Event::UrlChanged {
+            change,
+            acknowledged,
+        });
+        if !acknowledged && change.is_multiple_of(2) {
+            schedule.wait_for_url().await?;
+        }
+        if !acknowledged || change.is_multiple_of(CHANGES_PER_RUN) {
+            schedule.run(change).await?;
+        }
+        sleep(POLL).await;
+    }
+    schedule.delete().await
+}
+
+impl<P: Place> Schedule<'_, P> {
+    /// Starts the receiver of a change and returns the request that makes the change.
+    fn prepare(&mut self, change: u32) -> Result<Request, String> {
+        let deliveries = self.deliveries.clone();
+        let handler: Responder = Arc::new(move |webhook| {
+            let body = serde_json::from_slice(&webhook.body).ok();
+            let mut deliveries = deliveries.lock().unwrap_or_else(PoisonError::into_inner);
+            deliveries.entry(webhook.id).or_insert((body, change));
+            Box::pin(async { (200, None) })
+        });
+        let Endpoint { url, serve } = (self.context.shared.place.endpoint(handler))
+            .map_err(|error| format!("cannot start a webhook receiver: {error}"))?;
+        self.receivers.spawn(serve);
+        let form = json!({"cron": "@yearly", "paused": true, "url": url, "body": change});
+        self.urls.push(url);
+        Ok(Request::new("PUT", &self.path).json(&form))
+    }
+
+    /// The change whose body the schedule has now.
+    async fn stored(&self) -> Result<u32, String> {
+        let request = Request::new("GET", &self.path);
+        let schedule = self.context.expect(request, &[]).await?.body;
+        number(&schedule["body"]).ok_or_else(|| format!("a schedule has a wrong body: {schedule}"))
+    }
+
+    /// The scheduler must complete an interrupted change without a further request.
+    async fn wait_for_url(&self) -> Result<(), String> {
+        loop {
+            let expected = self.urls.get(self.stored().await? as usize);
+            let consumer = self.context.get(&self.queue, "/consumer").await?;
+            if expected.is_some_and(|url| consumer["url"] == *url) {
+                return Ok(());
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    async fn run(&self, change: u32) -> Result<(), String> {
+        let request = Request::new("POST", &format!("{}/run", self.path))
+            .header("idempotency-key", &format!("run-{change}"));
+        let run = self.context.expect(request, &[]).await?.body;
+        let id = (run["id"].as_str()).ok_or_else(|| format!("a run sent no message: {run}"))?;
+        let delivery = || {
+            let deliveries = self.deliveries.lock();
+            let deliveries = deliveries.unwrap_or_else(PoisonError::into_inner);
+            deliveries.get(id).copied()
+        };
+        let (body, url) = loop {
+            match delivery() {
+                Some(delivery) => break delivery,
+                None => sleep(POLL).await,
+            }
+        };
+        let body = body.ok_or_else(|| format!("message {id} of a schedule has a wrong body"))?;
+        let stored = self.stored().await?;
+        self.context.record(Event::UrlRun { body, url, stored });
+        Ok(())
+    }
+
+    async fn delete(self) -> Result<(), String> {
+        // A delivery may be repeated until it is settled, so the receivers are needed until then.
+        while self.context.get(&self.queue, "/stats").await?["backlog"] != 0 {
+            sleep(POLL).await;
+        }
+        let request = Request::new("DELETE", &self.path);
+        let codes = ["schedule_not_found", "conflict"];
+        self.context.expect(request, &codes).await.map(drop)
+    }
+}
