@@ -42,10 +42,16 @@ pub fn parse_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
 pub(crate) fn invalid_field(error: &serde_path_to_error::Error<impl fmt::Display>) -> Problem {
     let message = error.inner().to_string();
     // Released clients get only the field's own name for these two.
-    if (message.starts_with("unknown field") || message.starts_with("missing field"))
+    let is_unknown = message.starts_with("unknown field");
+    if (is_unknown || message.starts_with("missing field"))
         && let Some(field) = message.split('`').nth(1)
     {
-        return Problem::malformed(field, &message);
+        // The path ends with an unknown field, but before a missing one.
+        let is_nested = error.path().iter().count() > usize::from(is_unknown);
+        return match is_nested {
+            true => Problem::malformed(field, error.to_string()),
+            false => Problem::malformed(field, &message),
+        };
     }
     let keys = error.path().iter().filter_map(|segment| match segment {
         Segment::Map { key } => Some(key.as_str()),

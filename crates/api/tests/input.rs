@@ -69,3 +69,20 @@ fn half_a_surrogate_pair_in_an_error_is_replaced() {
     let settle: Settle = parse_json(json).expect("a settlement");
     assert!(settle.fail[0].error.starts_with("bad name \u{fffd}"));
 }
+
+#[test]
+fn an_error_in_a_nested_object_gives_its_path() {
+    for (json, field, detail) in [
+        (r#"{"bdy": 1}"#, "bdy", "unknown field `bdy`"),
+        (r#"{"dedup": {}}"#, "id", "dedup: missing field `id`"),
+        (
+            r#"{"messages": [{"body": 1}, {"dedup": {"idd": "a"}}]}"#,
+            "idd",
+            "messages[1].dedup.idd: unknown field `idd`",
+        ),
+    ] {
+        let problem = parse_json::<NewMessages>(json.as_bytes()).expect_err(json);
+        assert_eq!(problem.field(), Some(field));
+        assert!(problem.detail().starts_with(detail), "{problem}");
+    }
+}
