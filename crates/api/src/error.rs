@@ -206,6 +206,16 @@ impl Problem {
         Self::new(Code::QueueNotFound, detail)
     }
 
+    /// No route has this path.
+    pub fn no_route(path: &str) -> Self {
+        // An empty variable in a client's URL template leaves such a path.
+        let detail = match path.ends_with('/') {
+            true => "the path ends with a slash: add the missing name or remove the slash",
+            false => "/v1/openapi.json lists all endpoints",
+        };
+        Self::new(Code::RouteNotFound, detail)
+    }
+
     /// An internal error.
     pub fn unexpected() -> Self {
         let detail = "unexpected response from the node; please report this bug";

@@ -3,8 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use trellis_api::{
-    Code, Operation, PathParams as _, Placement, Problem, RawRequest, RawResponse, Request, Route,
-    Scope,
+    Operation, PathParams as _, Placement, Problem, RawRequest, RawResponse, Request, Route, Scope,
     delivery::{Lease, Pull, PulledMessages, Release, Settle},
     fields::parse_json,
     parse_response,
@@ -138,8 +137,7 @@ impl QueueService {
     /// Handles a request. Only the group that executes it parses it. Dropping the future cancels a waiting pull.
     pub async fn call_raw(&self, caller: &Caller, raw: &RawRequest) -> RawResponse {
         let Some((id, route, params)) = routes::find(raw) else {
-            return Problem::new(Code::RouteNotFound, "/v1/openapi.json lists all endpoints")
-                .into();
+            return Problem::no_route(raw.path()).into();
         };
         let queue = params.get("queue").ok();
         if let Err(problem) = authorize(caller, route, queue.as_deref()) {

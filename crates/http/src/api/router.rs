@@ -8,7 +8,7 @@ use axum::{
     extract::{
         ConnectInfo, Request, State, WebSocketUpgrade, ws::rejection::WebSocketUpgradeRejection,
     },
-    http::{HeaderMap, header},
+    http::{HeaderMap, Uri, header},
     middleware,
     response::Response,
     routing::{MethodFilter, get, on},
@@ -48,14 +48,6 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
     }
     // Serialized once, because any client may ask for it.
     let document = bytes::Bytes::from(openapi().to_string());
-    let unknown = |code| {
-        move |headers: HeaderMap| async move {
-            refuse_unread(
-                Problem::new(code, "/v1/openapi.json lists all endpoints"),
-                &headers,
-            )
-        }
-    };
     router
         .route(
             "/v1/openapi.json",
@@ -68,12 +60,21 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
                 ERRORS,
             )),
         )
-        .fallback(unknown(Code::RouteNotFound))
-        .method_not_allowed_fallback(unknown(Code::MethodNotAllowed))
+        .fallback(unknown_path)
+        .method_not_allowed_fallback(unknown_method)
         .layer(middleware::from_fn_with_state(admission.clone(), admit))
         .with_state((service, admission))
         // The dashboard's files contain no secrets, and other sites may link to them.
         .merge(dashboard::routes())
+}
+
+async fn unknown_path(uri: Uri, headers: HeaderMap) -> Response {
+    refuse_unread(Problem::no_route(uri.path()), &headers)
+}
+
+async fn unknown_method(headers: HeaderMap) -> Response {
+    let detail = "/v1/openapi.json lists all endpoints";
+    refuse_unread(Problem::new(Code::MethodNotAllowed, detail), &headers)
 }
 
 async fn call(State((service, admission)): Api, request: Request) -> Response {

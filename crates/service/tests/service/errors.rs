@@ -137,3 +137,12 @@ fn an_invalid_time_is_not_reported_as_a_past_one() {
         );
     }
 }
+
+#[test]
+fn an_empty_name_at_the_end_of_the_path_is_explained() {
+    let group = Group::start();
+    let response = group.call_raw(&Caller::node(), &RawRequest::get("/v1/schedules/"));
+    let problem = parse_response::<()>(&response).expect_err("no route");
+    assert_eq!(problem.code_name(), "route_not_found");
+    assert!(problem.detail().contains("missing name"), "{problem}");
+}
