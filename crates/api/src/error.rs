@@ -228,6 +228,12 @@ impl Problem {
         self
     }
 
+    /// Starts the detail with the path of the nested object that it is about, such as `messages[3]`.
+    pub fn with_path(mut self, path: &str) -> Self {
+        self.0.detail = format!("{path}: {}", self.0.detail);
+        self
+    }
+
     /// Adds the selection with which the client continues an unfinished operation.
     pub fn with_selection(mut self, selection: String) -> Self {
         self.0.selection = Some(selection);

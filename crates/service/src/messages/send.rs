@@ -44,7 +44,13 @@ pub(crate) async fn send(
             "the request has no messages",
         ));
     }
-    let messages = messages.into_iter().map(parse_message);
+    let is_batch = messages.len() > 1;
+    let messages = messages.into_iter().enumerate().map(|(index, message)| {
+        parse_message(message).map_err(|problem| match is_batch {
+            true => problem.with_path(&format!("messages[{index}]")),
+            false => problem,
+        })
+    });
     let messages = messages.collect::<Result<Vec<_>, _>>()?;
     let bytes: usize = messages.iter().map(|message| message.body.len()).sum();
     if bytes > limits::BATCH_OF_MESSAGES_BYTES_MAX {
