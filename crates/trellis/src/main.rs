@@ -55,7 +55,8 @@ fn parse() -> Result<Cli, clap::Error> {
         .or_else(|error| match aliases::translate(&arguments) {
             Some(translated) => args::help::command().try_get_matches_from(translated),
             None => Err(error),
-        })?;
+        })
+        .map_err(args::help::explain_port)?;
     Cli::from_arg_matches(&matches)
 }
 

@@ -91,6 +91,9 @@ fn commands_skip_nodes_that_are_down() {
         .run(&format!("queues list --api {down}"), "")
         .has(1, "502");
     shell
+        .run(&format!("tubes list --api {closed}"), "")
+        .has(69, "API port (--api)");
+    shell
         .run(&format!("drain --addr {down},{admin}"), "")
         .has(64, "one specific node");
 }

@@ -86,7 +86,11 @@ pub fn tubes(
     let prefix = prefix.replace('+', "%2B").replace(';', "%3B");
     let path = format!("/v1/queues?sort={order}&prefix={prefix}");
     let client = Client::new(api.unwrap_or(&admin.addr), &admin.credentials)?;
-    let page = client.get(&path)?.into_result()?;
+    let response = match api {
+        Some(_) => client.get_from_api(&path),
+        None => client.get(&path),
+    };
+    let page = response?.into_result()?;
     if as_json {
         print(&format!("{page:#}\n"));
     } else {

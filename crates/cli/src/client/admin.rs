@@ -23,6 +23,11 @@ impl Client {
         self.admin_request(Method::GET, path, String::new())
     }
 
+    /// As [`Self::get`], for a route that the API serves too.
+    pub(crate) fn get_from_api(&self, path: &str) -> Result<AdminResponse, Failure> {
+        Ok(self.send(Port::Api, &RawRequest::get(path))?.into())
+    }
+
     /// Sends a `POST` request to the admin port.
     pub fn post(&self, path: &str, body: &Value) -> Result<AdminResponse, Failure> {
         self.admin_request(Method::POST, path, body.to_string())

@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 
-use clap::{Command, CommandFactory as _};
+use clap::{
+    Command, CommandFactory as _,
+    error::{ContextKind, ContextValue, ErrorKind},
+};
 
 use super::Cli;
 
@@ -89,6 +92,29 @@ fn with_examples(command: Command, path: &str) -> Command {
     ))
 }
 
+/// Replaces clap's tip for a command that was given the address flag of the other port. The flags cannot be aliases,
+/// because the ports serve different routes.
+pub(crate) fn explain_port(mut error: clap::Error) -> clap::Error {
+    let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else {
+        return error;
+    };
+    let tip = match (error.kind(), flag.as_str()) {
+        (ErrorKind::UnknownArgument, "--addr") => {
+            "--addr is the admin port; commands for queues and jobs take the HTTP API in --api"
+        }
+        (ErrorKind::UnknownArgument, "--api") => {
+            "--api is the HTTP API; cluster commands take the admin port in --addr"
+        }
+        _ => return error,
+    };
+    error.remove(ContextKind::SuggestedArg);
+    error.insert(
+        ContextKind::Suggested,
+        ContextValue::StyledStrs(vec![tip.into()]),
+    );
+    error
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,5 +173,17 @@ mod tests {
             command.get_subcommands().for_each(check);
         }
         check(&command());
+    }
+
+    #[test]
+    fn the_flag_of_the_other_port_gets_a_tip() {
+        for (line, tip) in [
+            ("trellis tubes jobs a --addr node:11302", "in --api"),
+            ("trellis status --api=node:11303", "in --addr"),
+        ] {
+            let error = command().try_get_matches_from(line.split(' '));
+            let shown = explain_port(error.expect_err(line)).to_string();
+            assert!(shown.contains(tip), "{shown}");
+        }
     }
 }
