@@ -41,7 +41,7 @@ pub struct Queue {
     pub in_flight: u64,
     /// Buried messages.
     pub buried: u64,
-    /// Workers waiting for a message.
+    /// Workers and webhook senders waiting for a message.
     pub waiting: u64,
     /// The total size of the bodies.
     pub bytes: u64,
@@ -126,7 +126,7 @@ pub struct QueueTotals {
     pub in_flight: u64,
     /// Buried messages.
     pub buried: u64,
-    /// Workers waiting for a message.
+    /// Workers and webhook senders waiting for a message.
     pub waiting: u64,
     /// Messages sent since the cluster was created.
     pub sent: u64,
@@ -147,7 +147,7 @@ pub struct QueueSummary {
     pub in_flight: u64,
     /// Buried messages.
     pub buried: u64,
-    /// Workers waiting for a message.
+    /// Workers and webhook senders waiting for a message.
     pub waiting: u64,
     /// Seconds since the oldest ready message was sent.
     pub oldest_age_s: Option<u64>,

@@ -105,7 +105,7 @@ fn screen(status: &Value, page: &Value, rate: Option<f64>) -> String {
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
-        "leader {}; {} ready, {} in flight, {} delayed, {} buried; {} workers waiting; {} puts/s\n",
+        "leader {}; {} ready, {} in flight, {} delayed, {} buried; {} workers or webhook senders waiting; {} puts/s\n",
         status["leader"].as_str().unwrap_or("none"),
         count("ready"),
         count("in_flight"),
@@ -154,5 +154,11 @@ mod tests {
         assert!(lines[1].starts_with("mail"), "{text}");
         assert!(lines[1].ends_with("2h  paused"), "{text}");
         assert_eq!(lines[2], "1 of 7 tubes");
+    }
+
+    #[test]
+    fn the_waiting_count_is_not_attributed_to_workers_alone() {
+        let text = screen(&json!({}), &json!({"totals": {"waiting": 22}}), None);
+        assert!(text.contains("22 workers or webhook senders"), "{text}");
     }
 }

@@ -85,7 +85,7 @@ function Now({ stats: { queue, totals, per_minute: rates } }) {
       <${Tile} label="delayed" value=${count(queue.delayed)} href=${inState('delayed')} hint="Scheduled for later delivery" />
       <${Tile} label="in flight" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Being processed by workers" />
       <${Tile} label="buried" value=${count(queue.buried)} href=${inState('dead')} tone=${queue.buried ? 'warn' : ''} hint="Set aside until retried or deleted" />
-      <${Tile} label="workers waiting" value=${count(queue.waiting)} />
+      <${Tile} label="consumers waiting" value=${count(queue.waiting)} hint="Workers and webhook senders" />
       <${Tile} label="longest wait" value=${span(queue.oldest_age_s)} hint="Age of the oldest ready message" />
       <${Tile} label="total body size" value=${bytes(queue.bytes)} />
     </ul>

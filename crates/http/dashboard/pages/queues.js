@@ -68,7 +68,7 @@ export function QueuesPage() {
       <${Tile} label="delayed" value=${count(totals?.delayed)} hint="Scheduled for later delivery" />
       <${Tile} label="in flight" value=${count(totals?.in_flight)} hint="Being processed by workers" />
       <${Tile} label="buried" value=${count(totals?.buried)} tone=${totals?.buried ? 'warn' : ''} hint="Set aside until retried or deleted" />
-      <${Tile} label="workers waiting" value=${count(totals?.waiting)} />
+      <${Tile} label="consumers waiting" value=${count(totals?.waiting)} hint="Workers and webhook senders" />
       <${Tile} label="sent per second" value=${rate(pace())} hint="Average since this page was opened, over at most three minutes" />
     </ul>
     <${Filter} query=${query} />
@@ -137,7 +137,7 @@ function List({ found, query, again }) {
           <th scope="col" class="number">In flight</th>
           <th scope="col" class="number">Buried</th>
           <th scope="col" class="number" >Failed in 1 h</th>
-          <th scope="col" class="number">Workers waiting</th>
+          <th scope="col" class="number">Consumers waiting</th>
           <th scope="col" class="number">Longest wait</th>
           <th scope="col">Trend</th>
           <th scope="col"><span class="hidden">Actions</span></th>
@@ -181,7 +181,7 @@ function Row({ queue, again }) {
     <td class=${`number ${failures ? 'error' : 'nothing'}`} data-label="failed" title="Failures in the last hour">
       ${failures ? html`<a href=${inState('dead')}>${count(failures)}</a>` : count(failures)}
     </td>
-    <td class="number" data-label="workers waiting">${count(queue.waiting)}</td>
+    <td class="number" data-label="consumers waiting">${count(queue.waiting)}</td>
     <td class="number" data-label="longest wait">${span(queue.oldest_age_s)}</td>
     <td class="chart"><${Trend} values=${seen.get(name) ?? []} label=${`Messages in ${name} since this page was opened`} /></td>
     <td class="actions">
