@@ -42,8 +42,13 @@ impl Target {
     /// The file exists, or can't be made.
     pub(crate) fn choose(said: &Path, force: bool, keep: Option<u32>) -> Result<Self, Failure> {
         if keep.is_some() && !said.is_dir() {
+            // Creating it could hide a volume that is not mounted.
+            let cause = match said.exists() || said.to_str() == Some("-") {
+                true => "is not one",
+                false => "does not exist; create it first",
+            };
             let why = format!(
-                "--keep requires a directory, but {} is not one",
+                "--keep requires a directory, but {} {cause}",
                 said.display()
             );
             return Err(Failure::new(Exit::Usage, why));
@@ -259,5 +264,12 @@ mod tests {
         ] {
             assert!(!is_ours(other), "{other}");
         }
+    }
+
+    #[test]
+    fn keep_says_that_its_directory_is_missing() {
+        let refused = Target::choose(Path::new("no-such-directory"), false, Some(7));
+        let failure = refused.err().expect("a failure");
+        assert!(failure.message.contains("does not exist"), "{failure:?}");
     }
 }
