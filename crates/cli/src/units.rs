@@ -43,6 +43,15 @@ pub(crate) fn seconds(text: &str) -> Result<u32, String> {
     u32::try_from(duration_in(Duration::from_secs(1), text)?).map_err(|_| too_long(text))
 }
 
+/// A positive duration in days.
+pub fn days(text: &str) -> Result<u32, String> {
+    let days = duration_in(Duration::from_secs(24 * 3_600), text)?;
+    match u32::try_from(days) {
+        Ok(0) => Err("expected at least one day".to_owned()),
+        days => days.map_err(|_| too_long(text)),
+    }
+}
+
 /// A parser for a flag whose duration must lie within `range`, in seconds.
 pub fn seconds_within<N: From<u32>>(
     range: RangeInclusive<u32>,
@@ -179,6 +188,14 @@ mod tests {
         assert_eq!(json!(rate("unlimited").expect("a rate")), Value::Null);
         for invalid in ["", "10", "10/", "/s", "10/month", "x/s"] {
             assert!(rate(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn days_are_whole_and_positive() {
+        assert_eq!(["30", "30d", "2w"].map(days), [Ok(30), Ok(30), Ok(14)]);
+        for invalid in ["0", "12h", "-1", "4294967296"] {
+            assert!(days(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -15,7 +15,7 @@ use trellis_cli::{
     outgoing::{OutgoingCommand, SchedulesCommand, WebhooksCommand},
     project::ApplyArgs,
     queues::{FilterArgs, PageArgs, QueuesCommand},
-    units::{bytes, seconds_within},
+    units::{bytes, days, seconds_within},
     worker::WorkerArgs,
 };
 
@@ -263,7 +263,7 @@ pub(crate) enum TokenCommand {
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Days until the token expires.
-        #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(long, value_name = "DAYS", value_parser = days)]
         days: Option<u32>,
         #[command(flatten)]
         common: CommonArgs,
