@@ -28,7 +28,7 @@ pub struct NewConsumer {
     pub kind: ConsumerKind,
     /// For `url`: the receiver's URL. It must be a public HTTPS endpoint unless the administrator allows its network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = String, required = false, max_length = 2048, format = "uri")]
+    #[schema(value_type = Option<String>, required = false, max_length = 2048, format = "uri")]
     pub url: Option<String>,
     /// Sets the queue's `concurrency`. For `url`, a queue without a limit gets 10.
     #[serde(
@@ -38,9 +38,11 @@ pub struct NewConsumer {
     )]
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 4_294_967_295_i64)]
     pub concurrency: Option<u32>,
-    /// The signing secret: `whsec_` followed by base64. If omitted, the current secret is kept or a new one is generated.
+    /// The signing secret: `whsec_` followed by 24 to 64 bytes in base64. If omitted, the current secret is kept or a new
+    /// one is generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = String, required = false)]
+    #[schema(value_type = Option<String>, required = false,
+             pattern = "^whsec_([A-Za-z0-9+/]{4}){8,20}([A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=|([A-Za-z0-9+/]{4})?([A-Za-z0-9+/][AQgw]==)?)$")]
     pub secret: Option<String>,
     /// For `url`: how many seconds an outage of the receiver costs no retries. 0 counts every failure. If omitted, the
     /// current value is kept; the default is one day.
@@ -59,7 +61,7 @@ pub struct NewConsumer {
     /// For `url`: text that precedes the message ID in `webhook-id`, such as `eu-` for `eu-msg_41`. If omitted, the
     /// current prefix is kept; an empty string removes it. Requires feature level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = String, required = false, max_length = 32, pattern = "^[A-Za-z0-9_-]*$")]
+    #[schema(value_type = Option<String>, required = false, max_length = 32, pattern = "^[A-Za-z0-9_-]*$")]
     pub id_prefix: Option<String>,
 }
 

@@ -108,16 +108,44 @@ pub(crate) fn complete<'a>(mut document: Value, routes: impl Iterator<Item = &'a
         {
             parameters.extend(conditions());
         }
-        // An optional body may be omitted. Generators fail on the alternative `null` that utoipa adds.
+        // An optional body may be omitted or `null`. Generators fail on the union with which utoipa says so, and on a
+        // nullable component, but ignore a type next to a reference. The component's own type would exclude `null`.
         if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
             && let Some(Value::Array(alternatives)) = schema.get("oneOf")
             && let Some(object) = alternatives.iter().find(|it| it.get("$ref").is_some())
         {
-            *schema = object.clone();
+            let reference = object["$ref"].as_str().unwrap_or_default().to_owned();
+            *schema = json!({"$ref": reference, "type": ["object", "null"]});
+            if let Some(Value::Object(component)) =
+                document.pointer_mut(reference.trim_start_matches('#'))
+            {
+                component.remove("type");
+            }
         }
     }
+    constrain(&mut document["components"]["schemas"]);
     widen_integers(&mut document);
     document
+}
+
+/// Rules between fields are written with `if`, because generators would turn `anyOf` into separate types.
+fn constrain(schemas: &mut Value) {
+    let message = &mut schemas["NewMessage"];
+    message["if"] = json!({"required": ["body_base64"]});
+    message["else"] = json!({"required": ["body"]});
+
+    let consumer = &mut schemas["NewConsumer"];
+    consumer["if"] = json!({"properties": {"kind": {"const": "url"}}});
+    consumer["then"] = json!({"required": ["url"], "properties": {"url": {"type": "string"}}});
+    let headers = &mut consumer["properties"]["headers"];
+    headers["type"] = json!(["object", "null"]);
+    headers["maxProperties"] = json!(16);
+    headers["propertyNames"] =
+        json!({"type": "string", "pattern": "^[!#$%&'*+.^_`|~0-9A-Za-z-]+$"});
+    headers["additionalProperties"] = json!({"type": "string", "pattern": "^[ -~]*$"});
+
+    // `ChangedSettings` is also an optional body, so it has no type of its own.
+    schemas["ProposedChange"]["properties"]["settings"]["type"] = json!("object");
 }
 
 fn conditions() -> [Value; 2] {
@@ -125,12 +153,12 @@ fn conditions() -> [Value; 2] {
         json!({
             "name": "If-Match", "in": "header", "required": false,
             "description": "The `ETag` that the resource must have, or `*` if it must exist.",
-            "schema": {"type": "string", "pattern": r#"^(\*|"[0-9]{1,18}")$"#},
+            "schema": {"type": "string", "minLength": 1, "pattern": r#"^(\*|(W/)?"?[0-9]{1,18}"?)$"#},
         }),
         json!({
             "name": "If-None-Match", "in": "header", "required": false,
             "description": "`*` if the resource must not exist.",
-            "schema": {"type": "string", "pattern": r"^\*$"},
+            "schema": {"type": "string", "enum": ["*"]},
         }),
     ]
 }

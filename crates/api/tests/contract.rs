@@ -148,3 +148,19 @@ fn the_description_has_what_generated_clients_need() {
     let message = &document["components"]["schemas"]["Message"];
     assert_eq!(message["properties"]["priority"]["format"], "int64");
 }
+
+#[test]
+fn the_description_allows_what_the_server_accepts() {
+    let document = openapi();
+    let body = &document["paths"]["/v1/queues/{queue}/pause"]["post"]["requestBody"];
+    assert_eq!(
+        body["content"]["application/json"]["schema"]["type"],
+        json!(["object", "null"])
+    );
+    let schemas = &document["components"]["schemas"];
+    assert_eq!(schemas["Pause"].get("type"), None);
+    assert_eq!(schemas["NewMessage"]["else"]["required"], json!(["body"]));
+    let secret = &schemas["NewConsumer"]["properties"]["secret"];
+    assert_eq!(secret["type"], json!(["string", "null"]));
+    assert!(secret["pattern"].is_string(), "{secret}");
+}
