@@ -18,6 +18,12 @@ if ! "$tools/bin/schemathesis" --version 2>/dev/null | grep -q "$wanted"; then
     "$tools/bin/pip" install --quiet "schemathesis==$wanted" >&2
 fi
 
+# Generated requests contain made-up host names, so the node must reach nothing but loopback.
+if [ -z "${API_CHECK_ISOLATED:-}" ]; then
+    API_CHECK_ISOLATED=1 exec unshare --net --map-root-user sh tests/scripts/api.sh "$program"
+fi
+ip link set lo up
+
 folder=$(mktemp -d)
 "$program" local --nodes 1 --base-port "$port" --data-dir "$folder/data" >"$folder/log" 2>&1 &
 local=$!
@@ -28,6 +34,6 @@ until "$program" health --addr "http://127.0.0.1:$((port + 2))" >/dev/null 2>&1;
     [ $tries -lt 100 ] || { cat "$folder/log" >&2; exit 1; }
     sleep 0.2
 done
-# A pull may wait for a minute.
+# A pull may wait for a minute. With several workers, Hypothesis fails at random in the parser of Python 3.11.
 "$tools/bin/schemathesis" --config-file tests/scripts/schemathesis.toml run "http://127.0.0.1:$((port + 3))/v1/openapi.json" \
-    --max-examples "${EXAMPLES:-30}" --seed "${SEED:-1}" --request-timeout 90 --workers 4 --continue-on-failure
+    --max-examples "${EXAMPLES:-30}" --seed "${SEED:-1}" --request-timeout 90 --workers 1 --continue-on-failure
