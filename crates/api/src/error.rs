@@ -206,6 +206,16 @@ impl Problem {
         Self::new(Code::QueueNotFound, detail)
     }
 
+    /// No route has this path.
+    pub fn no_route(path: &str) -> Self {
+        // An empty variable in a client's URL template leaves such a path.
+        let detail = match path.ends_with('/') {
+            true => "the path ends with a slash: add the missing name or remove the slash",
+            false => "/v1/openapi.json lists all endpoints",
+        };
+        Self::new(Code::RouteNotFound, detail)
+    }
+
     /// An internal error.
     pub fn unexpected() -> Self {
         let detail = "unexpected response from the node; please report this bug";
@@ -215,6 +225,12 @@ impl Problem {
     /// Names the invalid field.
     pub fn with_field(mut self, field: &str) -> Self {
         self.0.field = Some(field.to_owned());
+        self
+    }
+
+    /// Starts the detail with the path of the nested object that it is about, such as `messages[3]`.
+    pub fn with_path(mut self, path: &str) -> Self {
+        self.0.detail = format!("{path}: {}", self.0.detail);
         self
     }
 

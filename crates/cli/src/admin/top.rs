@@ -86,7 +86,11 @@ pub fn tubes(
     let prefix = prefix.replace('+', "%2B").replace(';', "%3B");
     let path = format!("/v1/queues?sort={order}&prefix={prefix}");
     let client = Client::new(api.unwrap_or(&admin.addr), &admin.credentials)?;
-    let page = client.get(&path)?.into_result()?;
+    let response = match api {
+        Some(_) => client.get_from_api(&path),
+        None => client.get(&path),
+    };
+    let page = response?.into_result()?;
     if as_json {
         print(&format!("{page:#}\n"));
     } else {
@@ -101,7 +105,7 @@ fn screen(status: &Value, page: &Value, rate: Option<f64>) -> String {
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
-        "leader {}; {} ready, {} in flight, {} delayed, {} buried; {} workers waiting; {} puts/s\n",
+        "leader {}; {} ready, {} in flight, {} delayed, {} buried; {} workers or webhook senders waiting; {} puts/s\n",
         status["leader"].as_str().unwrap_or("none"),
         count("ready"),
         count("in_flight"),
@@ -150,5 +154,11 @@ mod tests {
         assert!(lines[1].starts_with("mail"), "{text}");
         assert!(lines[1].ends_with("2h  paused"), "{text}");
         assert_eq!(lines[2], "1 of 7 tubes");
+    }
+
+    #[test]
+    fn the_waiting_count_is_not_attributed_to_workers_alone() {
+        let text = screen(&json!({}), &json!({"totals": {"waiting": 22}}), None);
+        assert!(text.contains("22 workers or webhook senders"), "{text}");
     }
 }
