@@ -2,13 +2,13 @@
 
 use axum::{
     body::Bytes,
-    extract::ws::{CloseFrame, Message, WebSocket},
+    extract::ws::{CloseFrame, Message},
 };
 use futures::FutureExt as _;
 use trellis_types::limits;
 use trellis_wire::adf::Encoding;
 
-use crate::websocket::{protocol_error, send};
+use crate::websocket::{ReadError, WebSocket, protocol_error, unreadable};
 
 /// Requests that are read before the first of them is carried out: those of one kind are one command.
 const AHEAD_MAX: usize = limits::MESSAGES_PER_COMMAND_MAX;
@@ -25,7 +25,7 @@ pub(super) struct Heard {
 /// Takes along what has arrived by now.
 pub(super) fn hear(
     encoding: Encoding,
-    first: Option<Result<Message, axum::Error>>,
+    first: Option<Result<Message, ReadError>>,
     socket: &mut WebSocket,
 ) -> Heard {
     let mut heard = Heard::default();
@@ -39,6 +39,10 @@ pub(super) fn hear(
             (Some(Ok(Message::Text(_) | Message::Binary(_))), _) => {
                 let why = "/queue/json requires text frames, and /queue/bin requires binary frames";
                 heard.end = Some(Some(protocol_error(why)));
+                return heard;
+            }
+            (Some(Err(error @ (ReadError::Overloaded | ReadError::TooSlow))), _) => {
+                heard.end = Some(Some(unreadable(error)));
                 return heard;
             }
             (Some(Err(_)), _) => {
@@ -71,5 +75,5 @@ pub(super) async fn tell(encoding: Encoding, socket: &mut WebSocket, answer: Vec
         ),
         Encoding::Binary => Message::Binary(answer.into()),
     };
-    send(socket, message).await
+    socket.send(message).await
 }

@@ -7,7 +7,7 @@ use axum::{
     body::Bytes,
     extract::{
         ConnectInfo, State as Extracted,
-        ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade},
+        ws::{CloseFrame, Message},
     },
     response::Response,
 };
@@ -42,7 +42,7 @@ use super::{
 use crate::{
     api::admission::refuse,
     listener,
-    websocket::{finish_close, going_away, protocol_error, send, with_limits},
+    websocket::{Upgrade, WebSocket, going_away, protocol_error},
 };
 
 /// Pulls of one connection that wait, or whose messages are not finished.
@@ -57,20 +57,21 @@ pub(super) async fn open(
     ConnectInfo(client): ConnectInfo<listener::Connection>,
     Extension(caller): Extension<Caller>,
     Extracted(adf): Extracted<Adf>,
-    upgrade: WebSocketUpgrade,
+    upgrade: Upgrade,
 ) -> Response {
     if !caller.may_wait() {
         return refuse(Overload::Connections.refuse(&caller.address()));
     }
     client.start_upgrade();
-    with_limits(upgrade).on_upgrade(move |mut socket| async move {
+    let account = adf.admission.account(&caller);
+    upgrade.accept(account, move |mut socket| async move {
         let _open = OpenSession::register();
         let mut connection = Connection::new(adf, caller, encoding);
         if let Some(goodbye) = connection.serve(&mut socket).await {
-            send(&mut socket, Message::Close(Some(goodbye))).await;
+            socket.send(Message::Close(Some(goodbye))).await;
         }
         connection.leave().await;
-        finish_close(socket).await;
+        socket.finish_close().await;
     })
 }
 
@@ -131,7 +132,7 @@ impl Connection {
             tokio::select! {
                 () = &mut closed => return Some(going_away()),
                 _ = ping.tick() => {
-                    if !send(socket, Message::Ping(Bytes::new())).await {
+                    if !socket.send(Message::Ping(Bytes::new())).await {
                         return None;
                     }
                 }

@@ -17,7 +17,7 @@ use trellis_service::{Authenticator, Budget, Caller, Overload, Permit, UNBUDGETE
 use trellis_types::limits;
 
 use super::settings::ApiSettings;
-use crate::{browser, listener::Connection};
+use crate::{browser, listener::Connection, websocket::Account};
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a large request waits for memory before it is refused.
@@ -32,7 +32,7 @@ pub(crate) struct Admission(Arc<Inner>);
 struct Inner {
     authenticator: Authenticator,
     hosts: Vec<String>,
-    requests: Budget,
+    requests: Arc<Budget>,
 }
 
 impl Admission {
@@ -40,12 +40,21 @@ impl Admission {
         Self(Arc::new(Inner {
             authenticator,
             hosts: settings.hosts.clone(),
-            requests: Budget::new(settings.capacity.share_bytes),
+            requests: Arc::new(Budget::new(settings.capacity.share_bytes)),
         }))
     }
 
     pub(crate) fn authenticator(&self) -> &Authenticator {
         &self.0.authenticator
+    }
+
+    /// WebSocket messages share the budget of request bodies.
+    pub(crate) fn account(&self, caller: &Caller) -> Account {
+        Account {
+            budget: Arc::clone(&self.0.requests),
+            client: caller.client(),
+            address: caller.address(),
+        }
     }
 
     /// Without a token, the network is the only protection. Refuses cross-site requests and DNS rebinding, which would let

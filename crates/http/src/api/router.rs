@@ -5,9 +5,7 @@ use std::sync::{Arc, OnceLock};
 use axum::{
     Extension, Router,
     body::Body,
-    extract::{
-        ConnectInfo, Request, State, WebSocketUpgrade, ws::rejection::WebSocketUpgradeRejection,
-    },
+    extract::{ConnectInfo, Request, State},
     http::{HeaderMap, header},
     middleware,
     response::Response,
@@ -25,7 +23,7 @@ use super::{
     settings::ApiSettings,
     worker,
 };
-use crate::{dashboard, listener::Connection};
+use crate::{dashboard, listener::Connection, websocket::Upgrade};
 
 /// The page that each error links to.
 const ERRORS: &str = include_str!("../../../../docs/errors/api.md");
@@ -109,7 +107,7 @@ async fn work(
     api: Api,
     Extension(caller): Extension<Caller>,
     ConnectInfo(client): ConnectInfo<Connection>,
-    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+    upgrade: Result<Upgrade, Response>,
     request: Request,
 ) -> Response {
     let Ok(upgrade) = upgrade else {
@@ -125,5 +123,5 @@ async fn work(
         address: client.address,
         headers: request.into_parts().0.headers,
     };
-    worker::accept(upgrade, service, auth)
+    worker::accept(upgrade, admission.account(&caller), service, auth)
 }

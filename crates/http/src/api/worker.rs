@@ -1,23 +1,25 @@
 //! Connects the WebSocket of `/v1/work` to a worker session.
 
 use axum::{
-    extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code},
+    extract::ws::{CloseFrame, Message, close_code},
     response::Response,
 };
 use trellis_service::{Incoming, QueueService, WorkerAuth, WorkerTransport};
 
-use crate::websocket::{finish_close, going_away, send, unreadable, with_limits};
+use crate::websocket::{Account, ReadError, Upgrade, WebSocket, going_away, unreadable};
 
 /// The close code for a planned exit that JavaScript, which may not send 1001, can use.
 const LEAVING: u16 = 4001;
 
 pub(super) fn accept(
-    upgrade: WebSocketUpgrade,
+    upgrade: Upgrade,
+    account: Account,
     service: QueueService,
     auth: WorkerAuth,
 ) -> Response {
-    with_limits(upgrade)
-        .on_upgrade(|socket| async move { service.serve_worker(auth, Socket(socket, None)).await })
+    upgrade.accept(account, |socket| async move {
+        service.serve_worker(auth, Socket(socket, None)).await
+    })
 }
 
 /// A connection, and why it has to be closed.
@@ -36,8 +38,11 @@ impl WorkerTransport for Socket {
                     Incoming::Left
                 }
                 Some(Err(error)) => {
-                    self.1 = Some(unreadable(&error));
-                    Incoming::Disconnected
+                    self.1 = Some(unreadable(error));
+                    match error {
+                        ReadError::Overloaded => Incoming::Left,
+                        _ => Incoming::Disconnected,
+                    }
                 }
                 Some(Ok(Message::Close(_))) | None => Incoming::Disconnected,
             };
@@ -45,21 +50,21 @@ impl WorkerTransport for Socket {
     }
 
     async fn send(&mut self, frame: String) -> bool {
-        send(&mut self.0, Message::Text(frame.into())).await
+        self.0.send(Message::Text(frame.into())).await
     }
 
     async fn ping(&mut self) -> bool {
-        send(&mut self.0, Message::Ping("".into())).await
+        self.0.send(Message::Ping("".into())).await
     }
 
     async fn redirect(&mut self) {
-        send(&mut self.0, Message::Close(Some(going_away()))).await;
+        self.0.send(Message::Close(Some(going_away()))).await;
     }
 
     async fn close(mut self) {
         if let Some(reason) = self.1 {
-            send(&mut self.0, Message::Close(Some(reason))).await;
+            self.0.send(Message::Close(Some(reason))).await;
         }
-        finish_close(self.0).await;
+        self.0.finish_close().await;
     }
 }

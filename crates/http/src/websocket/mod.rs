@@ -1,0 +1,49 @@
+//! The server side of WebSocket (RFC 6455), shared by workers and Adf clients.
+//!
+//! axum's sockets keep buffers as large as their largest frame for as long as they are open, and read a frame before
+//! anyone can reserve memory for it. These reserve it first, and keep only a small input buffer.
+
+mod decoder;
+mod socket;
+mod upgrade;
+
+use axum::extract::ws::{CloseFrame, close_code};
+
+pub(crate) use decoder::ReadError;
+pub(crate) use socket::{Account, WebSocket};
+pub(crate) use upgrade::Upgrade;
+
+/// Tells the client to reconnect to another node.
+pub(crate) fn going_away() -> CloseFrame {
+    CloseFrame {
+        code: close_code::AWAY,
+        reason: "this node is not serving requests: connect to another node".into(),
+    }
+}
+
+pub(crate) fn protocol_error(reason: &'static str) -> CloseFrame {
+    CloseFrame {
+        code: close_code::PROTOCOL,
+        reason: reason.into(),
+    }
+}
+
+/// Tells the client why its frame could not be read.
+pub(crate) fn unreadable(error: ReadError) -> CloseFrame {
+    match error {
+        ReadError::TooLarge => CloseFrame {
+            code: close_code::SIZE,
+            reason: format!(
+                "a frame can have at most {} bytes",
+                decoder::MESSAGE_BYTES_MAX
+            )
+            .into(),
+        },
+        ReadError::Overloaded => CloseFrame {
+            code: close_code::AWAY,
+            reason: "this node is overloaded: retry later or on another node".into(),
+        },
+        ReadError::TooSlow => protocol_error("the frame was not received in time"),
+        ReadError::Invalid | ReadError::Disconnected => protocol_error("invalid WebSocket frame"),
+    }
+}

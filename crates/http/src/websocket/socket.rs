@@ -1,0 +1,283 @@
+//! An open WebSocket.
+
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
+
+use axum::extract::ws::{CloseFrame, Message};
+use bytes::{Buf, Bytes, BytesMut};
+use futures::{FutureExt as _, future::BoxFuture};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    time::{Instant, timeout, timeout_at},
+};
+use trellis_service::{Budget, Overload, Permit, SEND_TIMEOUT};
+use tungstenite::protocol::frame::{
+    FrameHeader,
+    coding::{Control, Data, OpCode},
+};
+
+use super::decoder::{Decoder, ReadError, Step};
+
+const INPUT_BYTES: usize = 8 * 1024;
+/// How long a client may take to finish a message that holds memory.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a large message waits for memory. A refusal ends the connection, so this outlasts a client that stalls.
+const MEMORY_WAIT: Duration = Duration::from_secs(60);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The share of a port's request budget that a connection's messages count against.
+#[derive(Clone)]
+pub(crate) struct Account {
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) client: String,
+    pub(crate) address: IpAddr,
+}
+
+impl Account {
+    async fn reserve(self, bytes: usize) -> Option<Permit> {
+        let permit = self.budget.reserve(&self.client, bytes, MEMORY_WAIT).await;
+        if permit.is_none() {
+            drop(Overload::Requests.refuse(&self.address));
+        }
+        permit
+    }
+}
+
+pub(crate) struct WebSocket<S = TokioIo<Upgraded>> {
+    stream: S,
+    account: Account,
+    input: BytesMut,
+    decoder: Decoder,
+    /// Kept here so that a cancelled `recv` does not lose its place in the budget's queue.
+    reserving: Option<BoxFuture<'static, Option<Permit>>>,
+    /// Set while an unfinished message holds memory.
+    deadline: Option<Instant>,
+    /// The unsent part of the reply to a ping or close frame.
+    reply: Option<Bytes>,
+    reading: Reading,
+    /// False after a close frame, and after a frame that was sent in part.
+    may_send: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    Open,
+    Closed,
+    Failed,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
+    pub(super) fn new(stream: S, account: Account) -> Self {
+        Self {
+            stream,
+            account,
+            input: BytesMut::with_capacity(INPUT_BYTES),
+            decoder: Decoder::default(),
+            reserving: None,
+            deadline: None,
+            reply: None,
+            reading: Reading::Open,
+            may_send: true,
+        }
+    }
+
+    /// Receives a message, or `None` after a close frame or an error. Cancel-safe. A large message counts against the
+    /// budget until it is dropped.
+    pub(crate) async fn recv(&mut self) -> Option<Result<Message, ReadError>> {
+        if self.reading != Reading::Open {
+            return None;
+        }
+        let received = self.read_message().await;
+        match &received {
+            Ok(Message::Text(_) | Message::Binary(_)) => self.deadline = None,
+            Ok(Message::Ping(payload)) => self.queue_reply(Message::Pong(payload.clone())),
+            Ok(Message::Pong(_)) => {}
+            Ok(Message::Close(frame)) => {
+                self.queue_reply(Message::Close(frame.clone()));
+                self.may_send = false;
+                self.reading = Reading::Closed;
+            }
+            Err(_) => self.reading = Reading::Failed,
+        }
+        if self.reading != Reading::Open {
+            self.decoder = Decoder::default();
+        }
+        Some(received)
+    }
+
+    /// Sends a message without copying it. Returns false if the connection has failed.
+    pub(crate) async fn send(&mut self, message: Message) -> bool {
+        if !std::mem::take(&mut self.may_send) {
+            return false;
+        }
+        let is_close = matches!(message, Message::Close(_));
+        let sending = async {
+            self.send_reply().await?;
+            self.stream.write_all_buf(&mut encode(message)).await?;
+            self.stream.flush().await
+        };
+        let is_sent = matches!(timeout(SEND_TIMEOUT, sending).await, Ok(Ok(())));
+        self.may_send = is_sent && !is_close;
+        is_sent
+    }
+
+    /// Reads until the client closes. Dropping a socket with unread data resets it, which can discard the last frames
+    /// sent.
+    pub(crate) async fn finish_close(mut self) {
+        let closing = async {
+            while self.recv().await.is_some() {}
+            match self.reading {
+                // Frames cannot be told apart any more, and a shutdown discards the input.
+                Reading::Failed => self.stream.shutdown().await,
+                Reading::Open | Reading::Closed => self.send_reply().await,
+            }
+        };
+        let _ = timeout(CLOSE_TIMEOUT, closing).await;
+    }
+
+    async fn read_message(&mut self) -> Result<Message, ReadError> {
+        let deadline = self.deadline;
+        within(deadline, self.send_reply()).await?;
+        loop {
+            match self.decoder.step(&mut self.input)? {
+                Step::Message(message) => return Ok(message),
+                Step::NeedInput => {
+                    // At most a part of a control frame is left, so this reuses the allocation.
+                    self.input.reserve(INPUT_BYTES / 2);
+                    if within(self.deadline, self.stream.read_buf(&mut self.input)).await? == 0 {
+                        return Err(ReadError::Disconnected);
+                    }
+                }
+                Step::NeedMemory(bytes) => {
+                    let account = &self.account;
+                    let reserving = self
+                        .reserving
+                        .get_or_insert_with(|| account.clone().reserve(bytes).boxed());
+                    let permit = reserving.await;
+                    self.reserving = None;
+                    self.decoder.grant(permit.ok_or(ReadError::Overloaded)?);
+                    self.deadline = Some(Instant::now() + MESSAGE_TIMEOUT);
+                }
+            }
+        }
+    }
+
+    /// The previous reply was sent before this one's frame was read.
+    fn queue_reply(&mut self, message: Message) {
+        if self.may_send {
+            let mut frame = encode(message);
+            let size = frame.remaining();
+            self.reply = Some(frame.copy_to_bytes(size));
+        }
+    }
+
+    async fn send_reply(&mut self) -> io::Result<()> {
+        if let Some(reply) = &mut self.reply {
+            self.stream.write_all_buf(reply).await?;
+            self.stream.flush().await?;
+            self.reply = None;
+        }
+        Ok(())
+    }
+}
+
+async fn within<T>(
+    deadline: Option<Instant>,
+    operation: impl Future<Output = io::Result<T>>,
+) -> Result<T, ReadError> {
+    let result = match deadline {
+        Some(deadline) => timeout_at(deadline, operation)
+            .await
+            .map_err(|_| ReadError::TooSlow)?,
+        None => operation.await,
+    };
+    result.map_err(|_| ReadError::Disconnected)
+}
+
+fn encode(message: Message) -> bytes::buf::Chain<Bytes, Bytes> {
+    let (opcode, payload) = match message {
+        Message::Text(text) => (OpCode::Data(Data::Text), Bytes::from(text)),
+        Message::Binary(payload) => (OpCode::Data(Data::Binary), payload),
+        Message::Ping(payload) => (OpCode::Control(Control::Ping), payload),
+        Message::Pong(payload) => (OpCode::Control(Control::Pong), payload),
+        Message::Close(None) => (OpCode::Control(Control::Close), Bytes::new()),
+        Message::Close(Some(CloseFrame { code, reason })) => {
+            let payload = [&code.to_be_bytes()[..], reason.as_str().as_bytes()].concat();
+            (OpCode::Control(Control::Close), Bytes::from(payload))
+        }
+    };
+    let header = FrameHeader {
+        opcode,
+        ..FrameHeader::default()
+    };
+    let mut head: Vec<u8> = Vec::new();
+    // Writing to a vector cannot fail.
+    let _ = header.format(payload.len() as u64, &mut head);
+    Buf::chain(Bytes::from(head), payload)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{DuplexStream, duplex};
+
+    use super::*;
+    use crate::websocket::decoder::tests::frame;
+
+    const SHARE: usize = 100_000;
+
+    /// A socket whose client has sent `input`.
+    async fn socket(budget: &Arc<Budget>, input: &[u8]) -> (WebSocket<DuplexStream>, DuplexStream) {
+        let (server, mut client) = duplex(4 * SHARE);
+        client.write_all(input).await.expect("written");
+        let account = Account {
+            budget: Arc::clone(budget),
+            client: "client".to_owned(),
+            address: IpAddr::from([127, 0, 0, 1]),
+        };
+        (WebSocket::new(server, account), client)
+    }
+
+    #[tokio::test]
+    async fn a_large_message_waits_until_an_earlier_one_is_dropped() {
+        let (budget, large) = (Arc::new(Budget::new(SHARE)), frame(0x82, &[7; SHARE]));
+        let (mut first, _first_client) = socket(&budget, &large).await;
+        let (mut second, _second_client) = socket(&budget, &large).await;
+        let (mut small, _small_client) = socket(&budget, &frame(0x81, b"{}")).await;
+        let held = first.recv().await;
+        let short = Duration::from_millis(20);
+        assert!(timeout(short, second.recv()).await.is_err());
+        assert_eq!(small.recv().await, Some(Ok(Message::text("{}"))));
+        drop(held);
+        let expected = Message::binary(vec![7_u8; SHARE]);
+        assert_eq!(second.recv().await, Some(Ok(expected)));
+        assert!(budget.try_reserve("client", SHARE).is_some());
+        assert!(second.input.capacity() <= INPUT_BYTES);
+    }
+
+    #[tokio::test]
+    async fn an_unfinished_message_returns_its_memory_at_its_deadline() {
+        let (budget, large) = (Arc::new(Budget::new(SHARE)), frame(0x82, &[7; SHARE]));
+        let (mut server, _client) = socket(&budget, &large[..10_000]).await;
+        let short = Duration::from_millis(20);
+        assert!(timeout(short, server.recv()).await.is_err());
+        assert!(budget.try_reserve("client", 1).is_none());
+        server.deadline = server.deadline.map(|_| Instant::now());
+        assert_eq!(server.recv().await, Some(Err(ReadError::TooSlow)));
+        assert!(budget.try_reserve("client", SHARE).is_some());
+    }
+
+    #[tokio::test]
+    async fn pings_and_close_frames_get_replies() {
+        let input = [frame(0x89, b"a"), frame(0x88, b"\x03\xe9")].concat();
+        let (mut server, mut client) = socket(&Arc::new(Budget::new(SHARE)), &input).await;
+        assert!(matches!(server.recv().await, Some(Ok(Message::Ping(_)))));
+        assert!(server.send(Message::text("b")).await);
+        assert!(matches!(server.recv().await, Some(Ok(Message::Close(_)))));
+        assert!(!server.send(Message::text("c")).await);
+        server.finish_close().await;
+        let mut output = Vec::new();
+        client.read_to_end(&mut output).await.expect("read");
+        assert_eq!(output, b"\x8a\x01a\x81\x01b\x88\x02\x03\xe9");
+    }
+}
