@@ -37,9 +37,9 @@ impl Machine {
             return told(Told::Pulled(pulled.into_iter().collect()));
         }
         self.forget_ended(2);
-        let name = pull.request.map(|request| self.request_name(tube, request));
-        if let Some((name, fingerprint)) = name {
-            match self.memo(name).cloned() {
+        let mut name = pull.request.map(|request| self.request_name(tube, request));
+        if let Some((key, fingerprint)) = name {
+            match self.memo(key).cloned() {
                 Some(memo) if memo.fingerprint != fingerprint => {
                     return told(Told::Refused(Refusal::KeyReused));
                 }
@@ -47,10 +47,10 @@ impl Machine {
                     waits: Some(first), ..
                 }) => self.end_wait(first, Answer::TimedOut, out),
                 Some(memo) => return told(Told::Pulled(self.still_leased(&memo))),
-                None if !self.has_memory(1, limits::JOB_MEMORY_BYTES, Purpose::Delivery) => {
-                    return told(Told::Refused(Refusal::MemoryFull));
-                }
-                None => {}
+                None if self.has_memory(1, limits::JOB_MEMORY_BYTES, Purpose::Delivery) => {}
+                // Only pulls free memory, so this one is served without a record.
+                None if self.at_level_3() => name = None,
+                None => return told(Told::Refused(Refusal::MemoryFull)),
             }
         }
         let terms = PullTerms {

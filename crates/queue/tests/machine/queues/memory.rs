@@ -115,6 +115,27 @@ fn a_full_cluster_refuses_all_growth_and_can_be_drained() {
 }
 
 #[test]
+fn pulls_with_a_key_drain_a_cluster_that_is_far_above_its_limit() {
+    let (mut story, ann) = small_cluster(3);
+    let count = fill(&mut story, ann, |_| message("body"));
+    story.set(Setting::JobsMax(JOBS_MAX / 4));
+    for key in 0..count as u64 {
+        let request = Request {
+            hash: [key, 0],
+            scoped: None,
+            fingerprint: 0,
+        };
+        let keyed = Pull {
+            request: Some(request),
+            ..pull("mail", 1)
+        };
+        let leases = story.pulls(ann, keyed);
+        let settled = story.settles(ann, "mail", leases[0], End::Done);
+        assert_eq!(settled, Settled::Done);
+    }
+}
+
+#[test]
 fn a_document_cannot_grow_past_the_limit() {
     let (mut story, ann) = small_cluster(3);
     assert_eq!(story.told(ann, document(0, 40_000)), FULL);
