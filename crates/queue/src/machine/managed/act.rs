@@ -122,6 +122,14 @@ impl Machine {
         let is_held = self.holds.contains_key(&id);
         match action {
             Action::Delete { held } if is_held && !held => false,
+            // A dead letter in flight belongs to the workers of the dead-letter queue.
+            Action::Delete { .. }
+                if is_held
+                    && self.at_level_3()
+                    && self.jobs.get(id).is_some_and(|job| job.tube != queue) =>
+            {
+                false
+            }
             Action::Delete { .. } => {
                 self.depart(id, Departure::Deleted);
                 true

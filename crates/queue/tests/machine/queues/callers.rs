@@ -48,11 +48,13 @@ fn a_delivery_of_the_dead_letter_queue_is_not_settled_through_its_source() {
             ..twice()
         };
         story.queue(ann, "mail", policy);
-        story.sends(ann, "mail", message("body"));
+        let job = story.sends(ann, "mail", message("body"));
         story.rejects_next(ann, "mail");
         let lease = story.leases(ann, "dead").expect("the dead letter");
         assert_eq!(story.settles(ann, "mail", lease, End::Done), expected);
         if level == 3 {
+            let deleted = story.acts(ann, "mail", &[job], Action::Delete { held: true });
+            assert_eq!(deleted, Told::Acted(0));
             story.fails(ann, "dead", lease);
             assert_eq!(
                 story.settles(ann, "mail", lease, End::Done),
