@@ -5,6 +5,7 @@
 
 use trellis_api::{Problem, Request, queues::Preview, routes};
 use trellis_push::Notes;
+use trellis_queue::managed::{Policy, SetQueue};
 use trellis_types::Seconds;
 
 use super::{consumer, settings::check_dead_letter_queue};
@@ -28,6 +29,22 @@ pub(crate) async fn preview(
     let before = before.unwrap_or_default();
     let policy = change.settings.apply(&before)?;
     check_dead_letter_queue(cx.local, cx.caller, &name, managed.as_ref(), &policy)?;
+    let set = SetQueue {
+        tube: name.clone(),
+        version: None,
+        // The caller may be about to create the dead-letter queue.
+        policy: Policy {
+            dead_letter_queue: None,
+            ..policy.clone()
+        },
+        salt: 0,
+        notes: managed
+            .as_ref()
+            .map(|it| it.notes.clone())
+            .unwrap_or_default(),
+    };
+    cx.local
+        .read_local(|replica| replica.machine.check_set_queue(&set))??;
     let mut same_headers = false;
     if let Some(consumer) = &change.consumer {
         let (_, headers) = consumer::validate(cx.local, &name, consumer).await?;

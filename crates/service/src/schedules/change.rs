@@ -56,6 +56,14 @@ pub(crate) async fn put(
         return Err(Problem::new(Code::BadSchedule, "the time is in the past").with_field("at"));
     }
     precondition.check(version)?;
+    let bytes = schedule.to_bytes().len();
+    if version == 0
+        && let Some(refusal) = cx
+            .local
+            .read_local(|replica| replica.machine.new_document_refusal(&name, bytes))?
+    {
+        return Err(refusal.into());
+    }
     if query.dry_run {
         return Ok(Schedule {
             error: None,
@@ -67,14 +75,6 @@ pub(crate) async fn put(
         None => check_exists(cx.local, &queue)
             .await
             .map_err(|problem| problem.with_field("queue"))?,
-    }
-    let bytes = schedule.to_bytes().len();
-    if version == 0
-        && let Some(refusal) = cx
-            .local
-            .read_local(|replica| replica.machine.new_document_refusal(&name, bytes))?
-    {
-        return Err(refusal.into());
     }
     push.begin().await.map_err(command_problem)?;
     let secret = match &body.url {

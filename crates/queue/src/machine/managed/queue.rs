@@ -17,29 +17,32 @@ use crate::{
 };
 
 impl Machine {
-    /// Gives a tube a policy, or another one. Costs the same whatever is in it, but for a look at each
-    /// key.
-    pub(in super::super) fn set_queue(&mut self, set: &SetQueue, out: &mut Outcome) -> Told {
+    /// Checks a change without making it. Returns the queue's size in memory before and after it.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the change would be refused now.
+    pub fn check_set_queue(&self, set: &SetQueue) -> Result<(u64, u64), Refusal> {
         let known = self.names.get(&set.tube).copied();
         let queue = known.and_then(|tube| self.managed(tube));
         let version = queue.map_or(0, |managed| managed.queue.version);
         if set.version.is_some_and(|expected| expected != version) {
-            return Told::Refused(Refusal::Conflict(version));
+            return Err(Refusal::Conflict(version));
         }
         if queue.is_some_and(|managed| managed.queue.deleting) {
-            return Told::Refused(Refusal::Deleting);
+            return Err(Refusal::Deleting);
         }
         if let Some(dead_letters) = &set.policy.dead_letter_queue
             && let Err(refusal) = self.check_dead_letters(&set.tube, dead_letters)
         {
-            return Told::Refused(refusal);
+            return Err(refusal);
         }
         let is_new = queue.is_none();
         if is_new && self.is_elsewhere(&set.tube) {
-            return Told::Refused(Refusal::Elsewhere);
+            return Err(Refusal::Elsewhere);
         }
         if is_new && self.counts.queues >= limits::QUEUES_MAX {
-            return Told::Refused(Refusal::TooMany);
+            return Err(Refusal::TooMany);
         }
         let size_before = queue.map_or(0, |managed| queue_bytes(&managed.queue.notes));
         let converted = known
@@ -54,8 +57,18 @@ impl Machine {
         let may_drain =
             has_backlog && !is_new && size.saturating_sub(size_before) <= SMALL_CHANGE_BYTES;
         if !may_drain && !self.may_grow(size_before, size) {
-            return Told::Refused(Refusal::MemoryFull);
+            return Err(Refusal::MemoryFull);
         }
+        Ok((size_before, size))
+    }
+
+    /// Gives a tube a policy, or another one. Costs the same whatever is in it, but for a look at each
+    /// key.
+    pub(in super::super) fn set_queue(&mut self, set: &SetQueue, out: &mut Outcome) -> Told {
+        let (size_before, size) = match self.check_set_queue(set) {
+            Ok(sizes) => sizes,
+            Err(refusal) => return Told::Refused(refusal),
+        };
         let Some(tube) = self.open_tube(&set.tube) else {
             return Told::Refused(Refusal::TooMany);
         };
@@ -66,11 +79,13 @@ impl Machine {
             Some(queue) => queue.policy.exhausted,
             None => Some(self.exhausted_for(tube)),
         });
-        let same = had
-            .as_ref()
-            .is_some_and(|queue| queue.policy == policy && queue.notes == set.notes);
-        if same {
-            return Told::Set { version };
+        if let Some(queue) = &had
+            && queue.policy == policy
+            && queue.notes == set.notes
+        {
+            return Told::Set {
+                version: queue.version,
+            };
         }
 
         self.touch(Key::Queue(tube));
@@ -85,7 +100,7 @@ impl Machine {
             deleting: false,
         };
         let dead_letters = queue.policy.dead_letter_queue.clone();
-        if is_new {
+        if had.is_none() {
             self.make_queue(tube, queue);
         } else if let Some(managed) = self.managed_mut(tube) {
             managed.queue = queue;
