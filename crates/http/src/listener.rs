@@ -28,7 +28,7 @@ use tokio::{
     sync::Semaphore,
     time::sleep,
 };
-use trellis_service::{AccessControl, SEND_TIMEOUT};
+use trellis_service::{AccessControl, Overload, SEND_TIMEOUT};
 use trellis_tls::{ServerStream, ServerTls};
 
 use crate::stream::Stream;
@@ -135,7 +135,7 @@ pub(crate) async fn serve_connection(
         .max_buf_size(HEAD_BYTES_MAX)
         // Otherwise hyper copies each response into a buffer that the connection keeps, outside of any budget.
         .writev(true);
-    let routes = TowerToHyperService::new(routes);
+    let (routes, address) = (TowerToHyperService::new(routes), connection.address.ip());
     let service = service_fn(move |mut request: Request<Incoming>| {
         request
             .extensions_mut()
@@ -143,8 +143,10 @@ pub(crate) async fn serve_connection(
         routes.call(request)
     });
     let serving = server.serve_connection(TokioIo::new(stream), service);
-    // An error ends only this connection, and is the client's.
-    let _ = serving.with_upgrades().await;
+    // An error ends only this connection. A timeout is also how an idle connection ends, so it is not counted.
+    if (serving.with_upgrades().await).is_err_and(|error| error.is_parse_too_large()) {
+        drop(Overload::Headers.refuse(&address));
+    }
 }
 
 fn configure(stream: &TcpStream) -> io::Result<()> {

@@ -16,6 +16,9 @@ static COUNTS: [AtomicU64; Overload::ALL.len()] =
 static LOG: LazyLock<RateLimitedLog> =
     LazyLock::new(|| RateLimitedLog::new("refused requests because of overload"));
 
+/// How the detail of a refusal begins. Its code is shared with other causes, because released clients retry on it.
+const OVERLOADED: &str = "this node is overloaded";
+
 /// The capacity that was exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overload {
@@ -27,15 +30,18 @@ pub enum Overload {
     Responses,
     /// The long polls and subscriptions.
     Waits,
+    /// The buffer for a request's line and headers.
+    Headers,
 }
 
 impl Overload {
     /// All kinds.
-    pub const ALL: [Self; 4] = [
+    pub const ALL: [Self; 5] = [
         Self::Connections,
         Self::Requests,
         Self::Responses,
         Self::Waits,
+        Self::Headers,
     ];
 
     /// The label of the metric.
@@ -45,12 +51,18 @@ impl Overload {
             Self::Requests => "requests",
             Self::Responses => "responses",
             Self::Waits => "waits",
+            Self::Headers => "headers",
         }
     }
 
     /// The number of refusals since this process started.
     pub fn count(self) -> u64 {
         COUNTS[self as usize].load(Ordering::Relaxed)
+    }
+
+    /// Whether [`Self::refuse`] has produced this problem.
+    pub(crate) fn caused(problem: &Problem) -> bool {
+        problem.code() == Code::NotServing && problem.detail().starts_with(OVERLOADED)
     }
 
     /// Records a refusal. The code tells clients of all releases to retry, on any node.
@@ -60,12 +72,13 @@ impl Overload {
             Self::Requests => "too many large requests in progress",
             Self::Responses => "too many large responses that clients have not read yet",
             Self::Waits => "too many long polls and subscriptions",
+            Self::Headers => "the request headers are too large",
         };
         COUNTS[self as usize].fetch_add(1, Ordering::Relaxed);
         LOG.note(&format_args!("{owner}: {reason}"));
         Problem::new(
             Code::NotServing,
-            format!("this node is overloaded ({reason}): retry later or on another node"),
+            format!("{OVERLOADED} ({reason}): retry later or on another node"),
         )
     }
 }

@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use trellis_api::{Code, Problem, RawRequest, RawResponse};
 use trellis_node::{ForwardedResponse, HttpHeader, PassedAnswer, PassedRequest, Unanswered};
 
-use crate::{auth::access::Caller, error::command_problem, local::LocalQueues};
+use crate::{auth::access::Caller, error::command_problem, local::LocalQueues, overload::Overload};
 
 pub(crate) fn encode_request(caller: &Caller, raw: &RawRequest) -> PassedRequest {
     let headers = RawRequest::HEADERS
@@ -33,8 +33,10 @@ pub(crate) fn encode_response(response: RawResponse) -> PassedAnswer {
     PassedAnswer {
         status: response.status().as_u16().into(),
         headers: response.headers().iter().map(encode_header).collect(),
-        // Makes the sender try another node of this group.
-        away: error_code(&response) == Some(Code::NotServing),
+        // Makes the sender try another node of this group. Overload goes back to the client, so that it backs off.
+        away: problem_of(&response).is_some_and(|problem| {
+            problem.code() == Code::NotServing && !Overload::caused(&problem)
+        }),
         body: response.into_body(),
         ..PassedAnswer::default()
     }
@@ -68,14 +70,14 @@ pub(crate) async fn receive_response(
 
 /// The code of an error response that has a body.
 pub(crate) fn error_code(response: &RawResponse) -> Option<Code> {
+    problem_of(response).map(|problem| problem.code())
+}
+
+fn problem_of(response: &RawResponse) -> Option<Problem> {
     if response.status().is_success() {
         return None;
     }
-    Some(
-        serde_json::from_slice::<Problem>(response.body())
-            .ok()?
-            .code(),
-    )
+    serde_json::from_slice(response.body()).ok()
 }
 
 fn encode_header((name, value): (&HeaderName, &HeaderValue)) -> HttpHeader {
@@ -93,4 +95,16 @@ fn decode_headers(headers: &[HttpHeader]) -> Option<HeaderMap> {
         ))
     };
     headers.iter().map(decode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overload_is_not_retried_on_the_other_nodes_of_a_group() {
+        let is_away = |problem: Problem| encode_response(problem.into()).away;
+        assert!(is_away(Problem::new(Code::NotServing, "starting")));
+        assert!(!is_away(Overload::Responses.refuse(&"a test")));
+    }
 }
