@@ -118,6 +118,12 @@ impl LocalQueues {
             .map_err(|refused| command_problem(Unanswered::from(refused)))
     }
 
+    /// Whether this node is in contact with a majority of its group.
+    pub(crate) fn is_serving(&self) -> bool {
+        let is_open = |node: &Node| matches!(*node.doors().borrow(), DoorState::Open { .. });
+        self.node().is_ok_and(is_open)
+    }
+
     /// Resolves when this node stops serving clients.
     pub async fn closed(&self) {
         let Ok(node) = self.node() else { return };

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
-use trellis_api::{Problem, RawRequest};
+use trellis_api::{Code, Problem, RawRequest};
 use trellis_node::ForwardError;
 
 use super::{access::Caller, tokens::find_entry};
@@ -25,7 +25,25 @@ const UNREACHABLE_FOR: Duration = Duration::from_secs(5);
 
 /// Recently used tokens by ID. Only existing tokens are cached, which bounds its size.
 #[derive(Clone, Default)]
-pub(crate) struct TokenCache(Arc<Mutex<HashMap<String, Cached>>>);
+pub(crate) struct TokenCache {
+    tokens: Arc<Mutex<HashMap<String, Cached>>>,
+    contact: LastContact,
+}
+
+/// When a lookup in the token group last found this node in contact with its majority.
+#[derive(Clone, Default)]
+struct LastContact(Arc<Mutex<Option<Instant>>>);
+
+impl LastContact {
+    /// Whether this node's own copy of the tokens is recent enough to be used.
+    fn is_recent(&self, is_serving: bool) -> bool {
+        let mut last = self.0.lock();
+        if is_serving {
+            *last = Some(Instant::now());
+        }
+        last.is_some_and(|last| last.elapsed() < STALE_TTL)
+    }
+}
 
 #[derive(Clone)]
 struct Cached {
@@ -64,6 +82,15 @@ impl TokenCache {
         let is_here = || local.routing().is_none_or(|(home, _)| home == TOKEN_GROUP);
         if is_here() {
             let entry = find_entry(local, id).await?;
+            // A node without its majority misses revocations, but can still forward requests to other groups.
+            if entry.is_some()
+                && local.routing().is_some()
+                && !self.contact.is_recent(local.is_serving())
+            {
+                let detail =
+                    "cannot verify the token: this node has no contact with a majority of group 0";
+                return Err(Problem::new(Code::NotServing, detail));
+            }
             // A new node may only now have learned that there are other groups.
             if entry.is_some() || is_here() {
                 return Ok(entry);
@@ -102,14 +129,14 @@ impl TokenCache {
     }
 
     fn usable(&self, id: &str) -> Option<Cached> {
-        let cached = self.0.lock().get(id).cloned();
+        let cached = self.tokens.lock().get(id).cloned();
         cached.filter(|cached| cached.confirmed.elapsed() < STALE_TTL)
     }
 
     async fn refresh(&self, local: &LocalQueues, id: &str) -> Result<Option<String>, Problem> {
         let began = Instant::now();
         let fetched = fetch(local, id).await;
-        let mut tokens = self.0.lock();
+        let mut tokens = self.tokens.lock();
         match fetched {
             Ok(Some(entry)) => {
                 let lookup = tokens.remove(id).map(|cached| cached.lookup);
@@ -177,11 +204,22 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn a_node_without_its_majority_trusts_its_tokens_for_a_limited_time() {
+        let contact = LastContact::default();
+        assert!(!contact.is_recent(false));
+        assert!(contact.is_recent(true));
+        tokio::time::advance(STALE_TTL - TTL).await;
+        assert!(contact.is_recent(false));
+        tokio::time::advance(TTL).await;
+        assert!(!contact.is_recent(false));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_token_that_cannot_be_revalidated_expires_for_every_request() {
         // Without a node, every fetch fails.
         let local = LocalQueues::new(Arc::default(), Arc::default(), None, Default::default());
         let (cache, now) = (TokenCache::default(), Instant::now());
-        cache.0.lock().insert(
+        cache.tokens.lock().insert(
             "a".to_owned(),
             Cached {
                 entry: String::new(),
