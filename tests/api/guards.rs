@@ -4,7 +4,7 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use trellis_tests::{
     user::{User, text, user},
     wait_for,
 };
+use tungstenite::{ClientRequestBuilder, WebSocket};
 
 /// Requests that come through a proxy need a token.
 const SETTINGS: [(&str, &str); 3] = [
@@ -51,6 +52,22 @@ fn post(client: User<'_>, bearer: &str, path: &str, body: &Value) -> (u16, Value
     client.ask_with("POST", path, &headers, body)
 }
 
+/// Opens a worker's socket and reads its first ping.
+fn worker_socket(cluster: &Cluster, node: u16, bearer: &str) -> WebSocket<TcpStream> {
+    let address = cluster.api_address(node);
+    let request =
+        ClientRequestBuilder::new(format!("ws://{address}/v1/work").parse().expect("a URL"))
+            .with_header(PROXIED.0, PROXIED.1)
+            .with_header("Authorization", bearer);
+    let stream = TcpStream::connect(address).expect("it listens");
+    stream
+        .set_read_timeout(Some(Duration::from_secs(20)))
+        .expect("a timeout");
+    let (mut socket, _) = tungstenite::client(request, stream).expect("a WebSocket");
+    assert!(socket.read().expect("a frame").is_ping());
+    socket
+}
+
 /// Sends raw bytes and returns the response, after which the server must close the connection.
 fn exchange(cluster: &Cluster, request: &str) -> String {
     let mut stream = TcpStream::connect(cluster.api_address(0)).expect("it listens");
@@ -66,12 +83,13 @@ fn exchange(cluster: &Cluster, request: &str) -> String {
 }
 
 #[test]
-fn a_revoked_token_gets_nothing_from_a_waiting_pull_in_any_group() {
+fn revoking_a_token_ends_its_waiting_pulls_and_sockets_in_any_group() {
     let cluster = start(2);
     let admin = user(&cluster, 0);
     for node in [0, 1] {
         let (path, bearer) = token(admin, "consume:q");
         let client = user(&cluster, node);
+        let mut socket = worker_socket(&cluster, node, &bearer);
         thread::scope(|scope| {
             let pull =
                 scope.spawn(|| post(client, &bearer, "/queues/q/pull", &json!({"wait_s": 60})));
@@ -80,13 +98,14 @@ fn a_revoked_token_gets_nothing_from_a_waiting_pull_in_any_group() {
                 (queue["waiting"] == 1).then_some(()).ok_or(queue)
             });
             admin.does("DELETE", &path, Value::Null);
-            // The promise is about time, so this waits for the two seconds to be over.
-            let revoked = Instant::now();
-            wait_for("two seconds", || {
-                (revoked.elapsed().as_secs() >= 2)
-                    .then_some(())
-                    .ok_or("not yet")
-            });
+            assert_eq!(pull.join().expect("a response").0, 401);
+            let frame = socket
+                .read()
+                .expect("the reason")
+                .into_text()
+                .expect("text");
+            assert!(frame.contains("no_token"), "{frame}");
+            assert!(socket.read().expect("a frame").is_close());
             let others: Vec<_> = (0..20)
                 .map(|_| scope.spawn(|| post(client, &bearer, "/queues/q/settle", &json!({})).0))
                 .collect();
@@ -96,7 +115,6 @@ fn a_revoked_token_gets_nothing_from_a_waiting_pull_in_any_group() {
                     .all(|other| other.join().expect("a status") == 401)
             );
             admin.does("POST", "/queues/q/messages", json!({"body": node}));
-            assert_eq!(pull.join().expect("a response").0, 401);
         });
         let message = &admin.does("POST", "/queues/q/pull", json!({}))["messages"][0];
         assert_eq!(

@@ -41,6 +41,7 @@ struct Shared {
     capacity: Capacity,
     responses: Budget,
     waits: Budget,
+    connections: Budget,
     price_per_million: Option<f64>,
     /// When the latest shared catch-up began.
     caught_up: Mutex<Option<Instant>>,
@@ -78,6 +79,8 @@ impl LocalQueues {
             capacity,
             responses: Budget::new(capacity.share_bytes),
             waits: Budget::new(capacity.waits),
+            // One token often serves all workers, so a client may use most of them.
+            connections: Budget::new(capacity.connections - capacity.connections / 8),
             caught_up: Mutex::default(),
         }))
     }
@@ -267,6 +270,13 @@ impl LocalQueues {
         }
         let permit = self.0.waits.try_reserve(&caller.client(), 1);
         permit.ok_or_else(|| Overload::Waits.refuse(&caller.address()))
+    }
+
+    /// Reserves the caller's connection for a long poll or a WebSocket, which may hold it indefinitely.
+    pub fn reserve_connection(&self, caller: &Caller) -> Result<Permit, Problem> {
+        let permit = self.0.connections.try_reserve(&caller.client(), 1);
+        (permit.filter(|_| caller.may_wait()))
+            .ok_or_else(|| Overload::Connections.refuse(&caller.address()))
     }
 
     /// Raises the feature level for commands that can be the first to need it. Below that level no queue exists, so other

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tokio::time::sleep;
 use trellis_api::{
     Operation, PathParams as _, Placement, Problem, RawRequest, RawResponse, Request, Route, Scope,
     delivery::{Lease, Pull, PulledMessages, Release, Settle},
@@ -15,11 +16,14 @@ use trellis_push::Push;
 use trellis_types::TubeName;
 
 use crate::{
-    auth::{access::Caller, authenticator::Authenticator, permissions::Permission},
-    budget::Capacity,
+    auth::{
+        access::Caller,
+        authenticator::{Authenticator, VERIFY_INTERVAL},
+        permissions::Permission,
+    },
+    budget::{Capacity, Permit},
     context::Context,
     local::LocalQueues,
-    overload::Overload,
     routing::{forward::Call, placement::TOKEN_GROUP, schedules},
     worker::{auth::WorkerAuth, session::Session, transport::WorkerTransport},
 };
@@ -91,13 +95,27 @@ impl QueueService {
         let Some((OperationId::PullMessages, _, params)) = routes::find(raw) else {
             return self.call_raw(caller, raw).await;
         };
-        // Checked here as well, because another group cannot tell what this connection is for.
-        if !caller.may_wait()
-            && parse_json::<Pull>(&raw.body).is_ok_and(|pull| pull.wait_s > Some(0))
+        let waits = parse_json::<Pull>(&raw.body).is_ok_and(|pull| pull.wait_s > Some(0));
+        let _connection = match waits
+            .then(|| self.local.reserve_connection(caller))
+            .transpose()
         {
-            return Overload::Connections.refuse(&caller.address()).into();
-        }
-        let response = self.call_raw(caller, raw).await;
+            Ok(permit) => permit,
+            Err(problem) => return problem.into(),
+        };
+        let revoked = async {
+            loop {
+                sleep(VERIFY_INTERVAL).await;
+                if let Err(problem) = verify().await {
+                    return problem;
+                }
+            }
+        };
+        let response = tokio::select! {
+            biased;
+            response = self.call_raw(caller, raw) => response,
+            problem = revoked, if caller.has_token() => return problem.into(),
+        };
         let Err(problem) = verify().await else {
             return response;
         };
@@ -172,13 +190,10 @@ impl QueueService {
         }
     }
 
-    /// Checks that the caller may open a worker session.
-    pub fn authorize_worker(&self, caller: &Caller) -> Result<(), Problem> {
+    /// Checks that the caller may open a worker session, and reserves its connection.
+    pub fn authorize_worker(&self, caller: &Caller) -> Result<Permit, Problem> {
         authorize(caller, &routes::Work::ROUTE, None)?;
-        match caller.may_wait() {
-            true => Ok(()),
-            false => Err(Overload::Connections.refuse(&caller.address())),
-        }
+        self.local.reserve_connection(caller)
     }
 
     /// Serves a worker until it disconnects or this node stops.

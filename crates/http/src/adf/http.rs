@@ -73,7 +73,9 @@ pub(super) async fn ask(
         Ok(request) => {
             let said: Outcome = match action {
                 _ if let Err(why) = check_owner(&adf.local, &request.queue) => Err(why),
-                Action::Pull => match adf.local.reserve_wait(&caller) {
+                Action::Pull => match (adf.local.reserve_connection(&caller))
+                    .and_then(|slot| Ok((slot, adf.local.reserve_wait(&caller)?)))
+                {
                     Ok(_waiting) => adf.pull(&request).await,
                     Err(problem) => Err(words(&problem, &request.queue)),
                 },

@@ -25,8 +25,8 @@ use trellis_node::{CommandError, Delivered, PullOutcome, Unanswered, Worker};
 use trellis_push::Kind;
 use trellis_queue::managed::{self, Refusal};
 use trellis_service::{
-    Caller, OpenSession, Overload, PING_INTERVAL, Permit, check_consumer, check_owner,
-    command_problem, pull_until, read_body, recheck_consumer,
+    Caller, OpenSession, PING_INTERVAL, Permit, check_consumer, check_owner, command_problem,
+    pull_until, read_body, recheck_consumer,
 };
 use trellis_types::{Seconds, TubeName, limits};
 use trellis_wire::adf::{Action, Done, Encoding, Misread, Request};
@@ -59,13 +59,14 @@ pub(super) async fn open(
     Extracted(adf): Extracted<Adf>,
     upgrade: Upgrade,
 ) -> Response {
-    if !caller.may_wait() {
-        return refuse(Overload::Connections.refuse(&caller.address()));
-    }
+    let slot = match adf.local.reserve_connection(&caller) {
+        Ok(slot) => slot,
+        Err(problem) => return refuse(problem),
+    };
     client.start_upgrade();
     let account = adf.admission.account(&caller);
     upgrade.accept(account, move |mut socket| async move {
-        let _open = OpenSession::register();
+        let _open = (OpenSession::register(), slot);
         let mut connection = Connection::new(adf, caller, encoding);
         if let Some(goodbye) = connection.serve(&mut socket).await {
             socket.send(Message::Close(Some(goodbye))).await;

@@ -115,14 +115,16 @@ async fn work(
         return call(api, request).await;
     };
     let State((service, admission)) = api;
-    if let Err(problem) = service.authorize_worker(&caller) {
-        return refuse(problem);
-    }
+    let connection = match service.authorize_worker(&caller) {
+        Ok(permit) => permit,
+        Err(problem) => return refuse(problem),
+    };
     client.start_upgrade();
     let auth = WorkerAuth::Client {
         authenticator: admission.authenticator().clone(),
         address: client.address,
         headers: request.into_parts().0.headers,
+        connection,
     };
     worker::accept(upgrade, admission.account(&caller), service, auth)
 }

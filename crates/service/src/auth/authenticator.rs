@@ -1,6 +1,6 @@
 //! Authentication against both token stores.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use http::HeaderMap;
 use trellis_api::Problem;
@@ -10,6 +10,9 @@ use super::{
     token_cache::TokenCache,
 };
 use crate::local::LocalQueues;
+
+/// How often the token of a waiting pull or an open WebSocket is verified again.
+pub(crate) const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies the clients of one port by the access file or the replicated tokens.
 #[derive(Clone)]

@@ -2,10 +2,13 @@
 
 use std::net::SocketAddr;
 
-use http::HeaderMap;
+use http::{HeaderMap, header::AUTHORIZATION};
 use trellis_api::{Problem, tokens::Access};
 
-use crate::auth::{access::Caller, authenticator::Authenticator, permissions::Permission};
+use crate::{
+    auth::{access::Caller, authenticator::Authenticator, permissions::Permission},
+    budget::Permit,
+};
 
 /// A worker's credentials. They are verified again for each batch, because a token can be revoked.
 pub enum WorkerAuth {
@@ -17,6 +20,8 @@ pub enum WorkerAuth {
         address: SocketAddr,
         /// The headers of its opening request.
         headers: HeaderMap,
+        /// Its share of the port's connections.
+        connection: Permit,
     },
     /// A client of another group's node, which verifies its token.
     Forwarded(Caller),
@@ -33,9 +38,22 @@ impl WorkerAuth {
                 authenticator,
                 address,
                 headers,
+                ..
             } => authenticator.authenticate(*address, headers).await,
             Self::Forwarded(caller) => Ok(caller.clone()),
         }
+    }
+
+    /// Whether the worker has presented a token, which may be revoked.
+    pub(super) fn has_token(&self) -> bool {
+        matches!(self, Self::Client { headers, .. } if headers.contains_key(AUTHORIZATION))
+    }
+
+    /// The error for a worker whose token is no longer valid. A failed lookup is reported with its next batch.
+    pub(super) async fn revocation(&self) -> Option<Problem> {
+        let caller = self.caller().await.ok()?;
+        let denied = caller.check(Permission::AnyQueue(Access::Consume)).err()?;
+        Some(denied.into())
     }
 
     /// Returns the caller if it may consume this queue.

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use tokio::{sync::watch, time::interval};
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, interval},
+};
 use trellis_api::{
     Code, Problem,
     delivery::Settled,
@@ -23,7 +26,7 @@ use super::{
     transport::{Incoming, PING_INTERVAL, WorkerTransport},
 };
 use crate::{
-    auth::access::Caller,
+    auth::{access::Caller, authenticator::VERIFY_INTERVAL},
     local::{LocalQueues, StateView},
     messages::{
         leases::{check_consumer, lease_of, release, settle, truncate_error},
@@ -98,10 +101,19 @@ impl Session {
         let local = self.local.clone();
         let mut closed = std::pin::pin!(local.closed());
         let mut ping = interval(PING_INTERVAL);
+        let mut verify = interval(VERIFY_INTERVAL);
+        verify.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !(self.is_draining && self.batches.is_empty()) {
             let is_connected = tokio::select! {
                 () = &mut closed => break,
                 _ = ping.tick() => transport.ping().await,
+                _ = verify.tick(), if self.auth.has_token() => match self.auth.revocation().await {
+                    None => true,
+                    problem => {
+                        send(transport, &ServerFrame { problem, ..ServerFrame::default() }).await;
+                        break;
+                    }
+                },
                 Some(collected) = self.collecting.next(), if !self.collecting.is_empty() => {
                     self.deliver(collected, transport).await
                 }

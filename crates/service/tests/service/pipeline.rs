@@ -7,7 +7,7 @@ use trellis_api::{
     routes::{ListQueues, PullMessages, ROUTES, SendMessages, SettleMessages, ShowQueue},
     tokens::Access,
 };
-use trellis_service::check_owner;
+use trellis_service::{Capacity, check_owner};
 
 use crate::fixture::{Group, body, raw};
 
@@ -114,4 +114,17 @@ fn a_frontend_that_cannot_forward_learns_the_owning_group() {
     assert_eq!(check_owner(far.service.local(), &queue), Ok(()));
     let error = check_owner(near.service.local(), &queue).expect_err("another group");
     assert!(error.contains("group 1"), "{error}");
+}
+
+#[test]
+fn one_client_cannot_hold_all_connections() {
+    let group = Group::start();
+    let (first, second) = (group.caller(&["consume:a"]), group.caller(&["consume:b"]));
+    let open = || group.service.authorize_worker(&first).ok();
+    let all = Capacity::default().connections;
+    let held: Vec<_> = std::iter::from_fn(open).take(all).collect();
+    assert!((all / 2..all).contains(&held.len()), "{}", held.len());
+    assert!(group.service.authorize_worker(&second).is_ok());
+    drop(held);
+    assert!(open().is_some());
 }
