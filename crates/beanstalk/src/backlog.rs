@@ -105,6 +105,11 @@ impl Backlog {
         self.bytes
     }
 
+    /// About as many as there are waiting replies with a body. Each takes memory even if its body is on disk.
+    pub(crate) fn pieces(&self) -> usize {
+        self.pieces.len()
+    }
+
     /// Bytes in memory: here, or about to be.
     pub(crate) fn held(&self) -> usize {
         let coming = self.fetching.filter(|_| self.admitted).unwrap_or(0);

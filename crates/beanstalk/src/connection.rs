@@ -25,8 +25,8 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 /// How often a large body's sender is looked at.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Bytes of an unfinished body up to which a connection needs no place in the budget.
-const BODY_BYTES_FREE: usize = 4 * 1024;
+/// Bytes of input up to which a connection needs no place in the budget.
+const INPUT_BYTES_FREE: usize = 4 * 1024;
 
 /// A connection that the node has let in.
 pub(crate) struct Connection<S> {
@@ -48,7 +48,8 @@ impl<S> Connection<S> {
         let socket = Arc::new(socket);
         let fetches = Arc::clone(&shared.fetches);
         let errors = Arc::clone(&shared.errors);
-        let outbox = Outbox::new(Arc::clone(&socket), &shared.owed, fetches, errors);
+        let pipeline = shared.pipelines.allowance();
+        let outbox = Outbox::new(Arc::clone(&socket), &shared.owed, pipeline, fetches, errors);
         match backing.connect(outbox.clone()) {
             Ok(session) => Some(Self {
                 socket,
@@ -87,7 +88,7 @@ pub(crate) async fn serve<S: Talk>(
         large_bodies: &shared.large,
         large: None,
         hung_up: false,
-        waited: false,
+        must_yield: false,
     };
     let finish = {
         let reading = reader.run();
@@ -164,15 +165,15 @@ struct Reader<'a, S> {
     read_bytes: usize,
     /// Kept between rounds while the connection is busy.
     calls: Vec<Call>,
-    /// The place in the budget of a body that is still arriving.
+    /// The place in the budget of input that is not submitted yet.
     arriving: Reservation<Outbox>,
     large_bodies: &'a Arc<LargeBodies>,
     /// The place of a large body that is being read in.
     large: Option<Place>,
     /// The node has been told that the client shut its sending side, before the end of its input.
     hung_up: bool,
-    /// The last read had to wait for the client, and others had their turn meanwhile.
-    waited: bool,
+    /// The last read did not have to wait, so other connections have not had a turn.
+    must_yield: bool,
 }
 
 /// What a round of decoding came to.
@@ -196,18 +197,22 @@ impl<S: Talk> Reader<'_, S> {
                 Round::Quit => return End::Quit,
                 Round::Foreign(protocol) => return End::Foreign(protocol),
                 Round::Full => {
+                    self.count_input();
+                    self.shrink();
                     if self.wait_for_room().await.is_err() {
                         return End::Broken;
                     }
                     continue;
                 }
-                Round::NeedMore => {}
+                Round::NeedMore => self.count_input(),
+            }
+            // A client that always has more to send must not monopolize its thread. Yielding between a read and its
+            // submission would let every connection fill its buffer before the node has counted any of them.
+            if std::mem::take(&mut self.must_yield) {
+                yield_now().await;
             }
             match self.read().await {
                 Ok(0) => break,
-                // A client that always has something to say must not keep its thread from all
-                // others: between two rounds it is their turn.
-                Ok(_) if !std::mem::take(&mut self.waited) => yield_now().await,
                 Ok(_) => {}
                 Err(_) => return End::Broken,
             }
@@ -308,9 +313,9 @@ impl<S: Talk> Reader<'_, S> {
 
     /// Reads once; 0 is the end of the input.
     async fn read(&mut self) -> io::Result<usize> {
-        let wanted = match self.decoder.pending_body() {
+        let missing = self.decoder.pending_body();
+        let wanted = match missing {
             None => {
-                self.arriving.set(0, false, self.outbox.evictable());
                 self.large = None;
                 self.read_bytes
             }
@@ -319,16 +324,27 @@ impl<S: Talk> Reader<'_, S> {
                 left.min(READ_BYTES_MAX).max(self.read_bytes)
             }
         };
+        let mut waited = false;
         loop {
+            // The node may have filled up since the last round. Until it has room, input stays in the kernel.
+            if !self.session.may_read() {
+                self.shrink();
+                self.wait_for_room().await?;
+            }
             let buffer = self.decoder.buffer_mut();
             buffer.reserve(wanted);
             match self.socket.try_read_buf(buffer) {
                 Ok(count) => {
-                    self.read_bytes = if count >= self.read_bytes {
-                        (self.read_bytes * 2).min(READ_BYTES_MAX)
-                    } else {
-                        self.read_bytes
-                    };
+                    if count >= self.read_bytes {
+                        self.read_bytes = match self.arriving.budget().is_half_used() {
+                            true => READ_BYTES_MIN,
+                            false => (self.read_bytes * 2).min(READ_BYTES_MAX),
+                        };
+                    }
+                    // After a short read of a body, the next read waits anyway. A waiting task also frees its buffer
+                    // sooner when it is evicted.
+                    let is_short = missing.is_some_and(|left| count < left.min(READ_BYTES_MAX));
+                    self.must_yield = !waited && !is_short;
                     return Ok(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -336,17 +352,22 @@ impl<S: Talk> Reader<'_, S> {
                 Err(error) => return Err(error),
             }
             self.rest();
-            self.waited = true;
+            waited = true;
             self.readable().await?;
         }
     }
 
+    /// Counts the input that a round has left in the buffer.
+    fn count_input(&mut self) {
+        let bytes = match self.decoder.buffered() {
+            ..=INPUT_BYTES_FREE => 0,
+            bytes => bytes,
+        };
+        self.arriving.set(bytes, true, self.outbox.evictable());
+    }
+
     /// Waits until more of the body under way may be read in.
     async fn admit_body(&mut self) -> io::Result<()> {
-        let here = self.decoder.buffered();
-        if here > BODY_BYTES_FREE {
-            self.arriving.set(here, true, self.outbox.evictable());
-        }
         let (session, whole) = (
             self.session,
             self.decoder.body_announced().unwrap_or(0) as usize,
@@ -380,13 +401,18 @@ impl<S: Talk> Reader<'_, S> {
 
     /// Gives memory back before a wait that may last for hours.
     fn rest(&mut self) {
+        self.shrink();
+        self.read_bytes = READ_BYTES_MIN;
+    }
+
+    /// A few remaining bytes would keep the whole allocation of the last read.
+    fn shrink(&mut self) {
         let buffer = self.decoder.buffer_mut();
-        if buffer.is_empty() {
-            *buffer = BytesMut::new();
+        if buffer.len() <= INPUT_BYTES_FREE {
+            *buffer = BytesMut::from(&buffer[..]);
         }
         if self.calls.capacity() > 16 {
             self.calls = Vec::new();
         }
-        self.read_bytes = READ_BYTES_MIN;
     }
 }

@@ -21,6 +21,7 @@ use trellis_types::{AllowList, limits};
 
 use crate::{
     accept::{self, Spare},
+    allowance::Pool,
     backing::Backing,
     connection::{self, Connection},
     errors::ErrorReplies,
@@ -52,11 +53,13 @@ pub struct DoorSettings {
     /// Whoever takes nothing for so long, and keeps replies in memory, is closed when others need
     /// the room to be fetched into.
     pub stall: Duration,
-    /// Bytes of unfinished bodies, of all clients together, before the connection whose sender has
-    /// stopped for longest is closed.
+    /// Bytes of unfinished bodies and of commands that wait to be submitted, of all clients together, before the
+    /// connection that has stalled for longest is closed.
     pub arriving_bytes_max: usize,
     /// Bytes of large bodies that are read in at the same time; one is, however large.
     pub large_bodies_bytes_max: usize,
+    /// Pipelined commands of all connections together, beyond a few for each. At the limit, pipelines are shorter.
+    pub pipelined_commands_max: usize,
 }
 
 impl DoorSettings {
@@ -72,6 +75,7 @@ impl DoorSettings {
             stall: STALL,
             arriving_bytes_max: limits::ARRIVING_BYTES_MAX,
             large_bodies_bytes_max: limits::LARGE_BODIES_BYTES_MAX,
+            pipelined_commands_max: usize::MAX,
         }
     }
 }
@@ -142,6 +146,8 @@ pub(crate) struct Shared {
     pub arriving: Arc<MemoryBudget<Outbox>>,
     /// Large ones of them.
     pub large: Arc<LargeBodies>,
+    /// See [`DoorSettings::pipelined_commands_max`].
+    pub pipelines: Arc<Pool>,
     /// See [`FETCHES`].
     pub fetches: Arc<Semaphore>,
     /// What clients were told in vain.
@@ -166,6 +172,7 @@ impl Shared {
             owed: MemoryBudget::new(settings.owed_bytes_max, settings.stall),
             arriving: MemoryBudget::new(settings.arriving_bytes_max, settings.stall),
             large: LargeBodies::new(settings.large_bodies_bytes_max),
+            pipelines: Pool::new(settings.pipelined_commands_max),
             fetches: Arc::new(Semaphore::new(FETCHES)),
             errors: Arc::default(),
             refusals: RateLimitedLog::new("refusing connections"),

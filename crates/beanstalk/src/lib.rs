@@ -10,6 +10,7 @@
 //! accept to the connection's task.
 
 mod accept;
+mod allowance;
 mod backing;
 mod backlog;
 mod connection;

@@ -88,6 +88,11 @@ impl<D: Evictable> MemoryBudget<D> {
         self.book.lock().bytes
     }
 
+    /// Whether connections should avoid growing their buffers.
+    pub(crate) fn is_half_used(&self) -> bool {
+        self.book.lock().bytes > self.bytes_max / 2
+    }
+
     /// A line for a new connection.
     pub(crate) fn reservation(self: &Arc<Self>) -> Reservation<D> {
         Reservation {

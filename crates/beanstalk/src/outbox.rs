@@ -17,6 +17,7 @@ use trellis_node::{Answer, CloseReason, ReplySink};
 use trellis_types::limits;
 
 use crate::{
+    allowance::Allowance,
     backlog::{Backlog, Next, Piece},
     errors::ErrorReplies,
     memory_budget::{Evictable, MemoryBudget, Reservation},
@@ -62,9 +63,25 @@ struct State {
     /// The session is over; what waits is still written.
     closing: Option<CloseReason>,
     reservation: Reservation<Outbox>,
+    /// Calls that are unanswered, or whose replies are not written yet.
+    pipeline: Allowance,
 }
 
 impl State {
+    /// How many more calls may be submitted.
+    fn room(&self) -> usize {
+        if self.heavy || self.backlog.bytes() >= WAITING_BYTES_MAX {
+            return 0;
+        }
+        let own = limits::CONNECTION_PIPELINE_MAX.saturating_sub(self.unanswered);
+        own.min(self.pipeline.room())
+    }
+
+    fn count_pipeline(&mut self) {
+        let depth = self.unanswered + self.backlog.pieces();
+        self.pipeline.set(depth);
+    }
+
     /// Whether nothing more will be said when the backlog is written.
     fn is_over(&self) -> bool {
         self.closing.is_some() || self.input_over && self.unanswered == 0
@@ -84,6 +101,7 @@ impl Outbox {
     pub(crate) fn new(
         socket: Arc<Socket>,
         budget: &Arc<MemoryBudget<Self>>,
+        pipeline: Allowance,
         fetches: Arc<Semaphore>,
         errors: Arc<ErrorReplies>,
     ) -> Arc<Self> {
@@ -99,6 +117,7 @@ impl Outbox {
                 input_over: false,
                 closing: None,
                 reservation,
+                pipeline,
             }),
             left: Notify::new(),
             room: Notify::new(),
@@ -116,10 +135,10 @@ impl Outbox {
     /// How many more calls may be handed to the node now.
     pub(crate) fn may_submit(&self) -> usize {
         let state = self.state.lock();
-        if state.heavy || state.backlog.bytes() >= WAITING_BYTES_MAX || state.closing.is_some() {
+        if state.closing.is_some() {
             0
         } else {
-            limits::CONNECTION_PIPELINE_MAX.saturating_sub(state.unanswered)
+            state.room()
         }
     }
 
@@ -128,9 +147,7 @@ impl Outbox {
         loop {
             {
                 let mut state = self.state.lock();
-                let full = state.heavy
-                    || state.backlog.bytes() >= WAITING_BYTES_MAX
-                    || state.unanswered >= limits::CONNECTION_PIPELINE_MAX;
+                let full = state.room() == 0;
                 state.reader_waits = full;
                 // When the session is over nothing is read any more; the writing half ends the
                 // connection.
@@ -148,6 +165,7 @@ impl Outbox {
         let mut state = self.state.lock();
         state.unanswered += calls;
         state.heavy |= heavy;
+        state.count_pipeline();
     }
 
     /// Notes that the client sends nothing more: when everything is answered and written the
@@ -261,14 +279,10 @@ impl Outbox {
 
     /// Brings budget and reader up to date after anything was queued or written.
     fn settle(&self, state: &mut State) {
-        let waiting = state.backlog.bytes();
+        state.count_pipeline();
         let (held, moved) = (state.backlog.held(), state.backlog.has_moved());
         state.reservation.set(held, moved, &self.me);
-        if state.reader_waits
-            && !state.heavy
-            && waiting < WAITING_BYTES_MAX
-            && state.unanswered < limits::CONNECTION_PIPELINE_MAX
-        {
+        if state.reader_waits && state.room() > 0 {
             state.reader_waits = false;
             self.room.notify_one();
         }
@@ -347,6 +361,11 @@ impl ReplySink for Outbox {
 impl Evictable for Outbox {
     fn evict(&self) {
         self.evicted.store(true, Ordering::Relaxed);
+        // The budget counts these bytes as free from now on, but one round of answers can evict thousands of
+        // connections before any of their tasks runs. Waiting for the lock could deadlock.
+        if let Some(mut state) = self.state.try_lock() {
+            state.backlog.end();
+        }
         self.left.notify_one();
     }
 }

@@ -463,6 +463,36 @@ async fn among_those_who_stop_in_the_middle_of_a_body_the_one_who_stopped_longes
     third.hears("INSERTED ").await;
 }
 
+#[tokio::test]
+async fn an_exhausted_pipeline_budget_shortens_pipelines_and_blocks_no_client() {
+    let fixture = Fixture::new();
+    fixture.is_slow();
+    let settings = DoorSettings {
+        pipelined_commands_max: 20,
+        ..DoorSettings::on(vec![Listen::Tcp(([127, 0, 0, 1], 0).into())])
+    };
+    let Listen::Tcp(address) = fixture.opens_with(settings).await else {
+        panic!("asked for TCP");
+    };
+    let mut clients = Vec::new();
+    for (number, depth) in [(1, 28), (2, 8)] {
+        let mut client = fixture.client(address).await;
+        client.says(&"delete 1\r\n".repeat(100)).await;
+        let actor = fixture.actor(number).await;
+        until_true("its pipeline is full", || actor.waiting() >= depth).await;
+        assert_eq!(actor.waiting(), depth);
+        clients.push((client, actor));
+    }
+    for (client, actor) in &mut clients {
+        until_true("all commands are answered", || {
+            fixture.round();
+            actor.portions.lock().iter().sum::<usize>() == 100 && actor.waiting() == 0
+        })
+        .await;
+        client.hears(&"DELETED\r\n".repeat(100)).await;
+    }
+}
+
 /// A large body has a place of its own: it keeps other large ones waiting, and nobody else.
 #[tokio::test]
 async fn who_stops_in_the_middle_of_a_large_body_keeps_no_small_one_waiting() {

@@ -1,0 +1,66 @@
+//! Bounds items that each connection may have many of, across all connections.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
+/// Every connection may have this many items, so that no client can block another.
+const GUARANTEED: usize = 8;
+
+/// The items that connections have beyond their guaranteed ones.
+#[derive(Debug)]
+pub(crate) struct Pool {
+    max: usize,
+    used: AtomicUsize,
+}
+
+/// The items of one connection. They return to the pool when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Allowance {
+    pool: Arc<Pool>,
+    count: usize,
+}
+
+impl Pool {
+    pub(crate) fn new(max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            max,
+            used: AtomicUsize::new(0),
+        })
+    }
+
+    pub(crate) fn allowance(self: &Arc<Self>) -> Allowance {
+        Allowance {
+            pool: Arc::clone(self),
+            count: 0,
+        }
+    }
+}
+
+impl Allowance {
+    /// How many more items fit. It is 0 only while this connection has all its guaranteed items.
+    pub(crate) fn room(&self) -> usize {
+        let used = self.pool.used.load(Ordering::Relaxed);
+        let shared = self.pool.max.saturating_sub(used);
+        shared.saturating_add(GUARANTEED.saturating_sub(self.count))
+    }
+
+    pub(crate) fn set(&mut self, count: usize) {
+        let before = self.count.saturating_sub(GUARANTEED);
+        let after = count.saturating_sub(GUARANTEED);
+        self.count = count;
+        if after > before {
+            self.pool.used.fetch_add(after - before, Ordering::Relaxed);
+        }
+        if after < before {
+            self.pool.used.fetch_sub(before - after, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Allowance {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
