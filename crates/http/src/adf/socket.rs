@@ -25,8 +25,8 @@ use trellis_node::{CommandError, Delivered, PullOutcome, Unanswered, Worker};
 use trellis_push::Kind;
 use trellis_queue::managed::{self, Refusal};
 use trellis_service::{
-    Caller, OpenSession, Overload, PING_INTERVAL, Permit, check_consumer, check_owner,
-    command_problem, pull_until, read_body, recheck_consumer,
+    Caller, OpenSession, Overload, PING_INTERVAL, Permit, UNBUDGETED_BYTES, check_consumer,
+    check_owner, command_problem, pull_until, read_body, recheck_consumer,
 };
 use trellis_types::{Seconds, TubeName, limits};
 use trellis_wire::adf::{Action, Done, Encoding, Misread, Request};
@@ -95,6 +95,7 @@ struct Pull {
     request: Request,
     state: State,
     _slot: Permit,
+    _id_memory: Permit,
 }
 
 enum State {
@@ -240,6 +241,18 @@ impl Connection {
             .local
             .reserve_wait(&self.caller)
             .map_err(|why| words(&why, &request.queue))?;
+        // A binary request ID can have 64 KiB, and is kept until the pull is finished.
+        let id_memory = match id.len() {
+            ..=UNBUDGETED_BYTES => Some(Permit::default()),
+            bytes => {
+                let account = self.adf.admission.account(&self.caller);
+                account.budget.try_reserve(&account.client, bytes)
+            }
+        };
+        let id_memory = id_memory.ok_or_else(|| {
+            let why = Overload::Requests.refuse(&self.caller.address());
+            words(&why, &request.queue)
+        })?;
         let command = command(&request.queue);
         let worker = match self.free.pop() {
             Some(worker) => Ok(worker),
@@ -258,6 +271,7 @@ impl Connection {
             request: request.clone(),
             state: State::Waits,
             _slot: slot,
+            _id_memory: id_memory,
         };
         self.pulls.insert(self.last, pull);
         self.begin(self.last, worker, command).await;
