@@ -16,6 +16,8 @@ use trellis_types::limits;
 
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
+/// The memory that building a typical page of results takes.
+const PAGE_BYTES: usize = 256 * 1024;
 
 /// A request or response up to this size is covered by the allowance of its connection.
 pub const UNBUDGETED_BYTES: usize = 4 * 1024;
@@ -32,6 +34,11 @@ pub struct Capacity {
 }
 
 impl Capacity {
+    /// The reads and scans that one client may have in progress. Each builds a page before its size is known.
+    pub fn reads(&self) -> usize {
+        (self.share_bytes / PAGE_BYTES).max(1)
+    }
+
     /// The limits for a node with this much memory. A request is copied several times on its way into the log.
     pub fn for_memory(bytes: u64) -> Self {
         let part = |unit: u64, min: u64, max: u64| {

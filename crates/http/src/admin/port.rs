@@ -3,14 +3,18 @@
 use std::{
     io,
     net::{SocketAddr, TcpListener},
+    sync::Arc,
     thread,
 };
 
 use axum::{
-    Router, middleware,
+    Router,
+    extract::{Request, State},
+    middleware::{self, Next},
+    response::Response,
     routing::{delete, get, post},
 };
-
+use tokio::sync::Semaphore;
 use trellis_service::AccessControl;
 use trellis_tls::ServerTls;
 
@@ -33,6 +37,8 @@ pub struct AdminPort {
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// Ample for probes, scrapers and operators.
 const CONNECTIONS_MAX: usize = 256;
+/// Each listing of tubes takes a thread, and memory in proportion to their number.
+const LISTINGS_MAX: usize = 4;
 
 impl AdminPort {
     /// Binds the address. `[::]` means all IPv4 and IPv6 addresses.
@@ -85,7 +91,13 @@ impl AdminPort {
     }
 }
 
+async fn in_turn(State(turns): State<Arc<Semaphore>>, request: Request, next: Next) -> Response {
+    let _turn = turns.acquire().await;
+    next.run(request).await
+}
+
 fn routes(view: View, access: AccessControl) -> Router {
+    let listings = Arc::new(Semaphore::new(LISTINGS_MAX));
     // Probes, scrapers and load balancers have no token.
     let open = Router::new()
         .route("/livez", get(probes::livez))
@@ -94,7 +106,10 @@ fn routes(view: View, access: AccessControl) -> Router {
         .route("/lb", get(probes::lb))
         .route("/metrics", get(scrape::metrics))
         .route("/v1/status", get(actions::status))
-        .route("/v1/queues", get(queues::queues))
+        .route(
+            "/v1/queues",
+            get(queues::queues).layer(middleware::from_fn_with_state(listings, in_turn)),
+        )
         .route("/v1/groups", get(groups::list))
         .route("/v1/members", get(actions::members));
     let changing = Router::new()

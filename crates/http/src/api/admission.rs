@@ -16,7 +16,7 @@ use trellis_api::{Code, Problem, RawResponse};
 use trellis_service::{Authenticator, Budget, Caller, Overload, Permit, UNBUDGETED_BYTES};
 use trellis_types::limits;
 
-use super::settings::ApiSettings;
+use super::{read_budget::ReadBudget, settings::ApiSettings};
 use crate::{browser, listener::Connection, websocket::Account};
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,6 +33,7 @@ struct Inner {
     authenticator: Authenticator,
     hosts: Vec<String>,
     requests: Arc<Budget>,
+    reads: ReadBudget,
 }
 
 impl Admission {
@@ -41,11 +42,16 @@ impl Admission {
             authenticator,
             hosts: settings.hosts.clone(),
             requests: Arc::new(Budget::new(settings.capacity.share_bytes)),
+            reads: ReadBudget::new(settings.capacity),
         }))
     }
 
     pub(crate) fn authenticator(&self) -> &Authenticator {
         &self.0.authenticator
+    }
+
+    pub(super) fn reads(&self) -> &ReadBudget {
+        &self.0.reads
     }
 
     /// WebSocket messages share the budget of request bodies.

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod port;
+mod read_budget;
 mod router;
 pub(crate) mod settings;
 pub(crate) mod streams;

@@ -20,6 +20,7 @@ use trellis_service::{Authenticator, Caller, QueueService, WorkerAuth};
 
 use super::{
     admission::{Admission, admit, refuse, refuse_unread},
+    read_budget::is_read,
     settings::ApiSettings,
     worker,
 };
@@ -76,7 +77,7 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
 
 async fn call(State((service, admission)): Api, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    let Some(caller) = parts.extensions.get() else {
+    let Some(caller) = parts.extensions.get::<Caller>() else {
         return refuse(Problem::unexpected());
     };
     let mut raw = RawRequest {
@@ -97,9 +98,15 @@ async fn call(State((service, admission)): Api, request: Request) -> Response {
         Ok(body) => body,
         Err(problem) => return refuse_unread(problem, &raw.headers),
     };
-    let response = service
-        .call_client(admission.authenticator(), caller, &raw)
-        .await;
+    // Boxed, so that a request that waits for a budget does not hold the state of its operation.
+    let execute = || Box::pin(service.call_client(admission.authenticator(), caller, &raw));
+    let response = match is_read(&raw) {
+        true => {
+            let (client, address) = (caller.client(), caller.address());
+            admission.reads().run(&client, address, execute).await
+        }
+        false => execute().await,
+    };
     response.map(Body::from)
 }
 

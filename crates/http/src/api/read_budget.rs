@@ -1,0 +1,95 @@
+//! Bounds the memory of reads: how many run at once, and the size of the results that clients have not received yet.
+
+use std::{net::IpAddr, time::Duration};
+
+use axum::http::Method;
+use trellis_api::{
+    RawRequest, RawResponse,
+    routes::{self, OperationId},
+};
+use trellis_service::{Budget, Capacity, Overload, UNBUDGETED_BYTES};
+
+/// How long a read waits for its turn, and then for the memory of its result.
+const WAIT: Duration = Duration::from_secs(10);
+
+/// Separate from the budgets of sends and pulls, so that reads cannot block them.
+pub(super) struct ReadBudget {
+    turns: Budget,
+    results: Budget,
+}
+
+/// Whether a request reads or scans the state. Of these, only an action changes it, and its response is too small to
+/// be refused afterwards.
+pub(super) fn is_read(request: &RawRequest) -> bool {
+    request.method == Method::GET
+        || request.method == Method::HEAD
+        || routes::find(request).is_some_and(|(id, ..)| {
+            matches!(
+                id,
+                OperationId::SelectMessages
+                    | OperationId::ActOnMessages
+                    | OperationId::PreviewQueue
+            )
+        })
+}
+
+impl ReadBudget {
+    pub(super) fn new(capacity: Capacity) -> Self {
+        Self {
+            turns: Budget::new(capacity.reads()),
+            results: Budget::new(capacity.share_bytes),
+        }
+    }
+
+    pub(super) async fn run<F: Future<Output = RawResponse>>(
+        &self,
+        client: &str,
+        address: IpAddr,
+        read: impl FnOnce() -> F,
+    ) -> RawResponse {
+        // Held until the result has its memory, which bounds the results that wait for it.
+        let Some(_turn) = self.turns.reserve(client, 1, WAIT).await else {
+            return Overload::Requests.refuse(&address).into();
+        };
+        let response = read().await;
+        let bytes = response.body().len();
+        if bytes <= UNBUDGETED_BYTES {
+            return response;
+        }
+        match self.results.reserve(client, bytes, WAIT).await {
+            Some(permit) => response.map(|body| permit.attach(body)),
+            None => Overload::Responses.refuse(&address).into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::ready};
+
+    use bytes::Bytes;
+    use futures::{future::join_all, poll};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn unread_results_stop_the_reads_of_their_client_only() {
+        let capacity = Capacity::for_memory(256 << 20);
+        let (budget, address) = (ReadBudget::new(capacity), IpAddr::from([127, 0, 0, 1]));
+        let (body, started) = (Bytes::from(vec![0; capacity.share_bytes]), Cell::new(0));
+        let read = || {
+            started.set(started.get() + 1);
+            ready(RawResponse::new(body.clone()))
+        };
+        let unread = budget.run("a", address, read).await;
+        let mut waiting =
+            Box::pin(join_all((0..20).map(|_| async {
+                budget.run("a", address, read).await.status().is_success()
+            })));
+        assert!(poll!(&mut waiting).is_pending());
+        assert_eq!(started.get(), 1 + capacity.reads());
+        assert!(budget.run("b", address, read).await.status().is_success());
+        drop(unread);
+        assert_eq!(waiting.await, [true; 20]);
+    }
+}
