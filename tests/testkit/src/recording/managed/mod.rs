@@ -1,5 +1,6 @@
 //! Plays the checker's managed workload over the HTTP API, WebSockets and the beanstalkd protocol.
 
+mod callers;
 mod context;
 mod http;
 mod operator;

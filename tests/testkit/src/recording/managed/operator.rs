@@ -16,7 +16,7 @@ use trellis_checker::{
 };
 
 use super::{
-    Place,
+    Place, callers,
     context::Context,
     http::{Request, Response, messages, number},
     producer, receiver, workers,
@@ -49,6 +49,9 @@ pub(super) async fn play<P: Place>(context: &Arc<Context<P>>) -> Result<(), Stri
         others: Vec::new(),
         consumer_in_doubt: false,
     };
+    if context.level >= 3 && context.number % 4 == 3 {
+        operator.separate_callers().await?;
+    }
     operator.create_queues().await?;
     if !scenario.backlog {
         operator.consume(&scenario.consumers).await?;
@@ -89,6 +92,17 @@ impl<P: Place> Operator<'_, P> {
         self.create(&queue, settings).await?;
         self.others.push(queue.clone());
         Ok(queue)
+    }
+
+    async fn separate_callers(&self) -> Result<(), String> {
+        let queue = self.context.name("shared");
+        let dead = self.context.name("shared-dead");
+        self.create(&dead, &json!({"exhausted": "bury"})).await?;
+        self.create(&queue, &json!({"dead_letter_queue": dead}))
+            .await?;
+        callers::play(self.context, &queue, &dead).await?;
+        self.delete(&queue).await?;
+        self.delete(&dead).await
     }
 
     async fn create_queues(&mut self) -> Result<(), String> {
