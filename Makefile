@@ -15,7 +15,7 @@ SEED ?= 1
 SECONDS ?= 60
 CRATES ?= service
 
-.PHONY: help run test quick check build install bench bench-peers bench-scale bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check
+.PHONY: help run test quick check build install bench bench-peers bench-scale bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check
 
 define HELP
 Build and run
@@ -31,7 +31,7 @@ Develop
   check            Check formatting, conventions and clippy, and run the next three targets
   check-deploy     Check the files in deploy/
   check-dashboard  Type-check and lint the dashboard
-  check-scripts    Lint the GitHub workflows and the installation and packaging scripts
+  check-scripts    Lint the GitHub workflows, the installation and packaging scripts, and tests/memory
   fmt              Format the Rust code
   deny             Check the licenses and advisories of dependencies (needs cargo-deny)
   kustomize        Regenerate deploy/kustomize from the chart
@@ -42,6 +42,7 @@ Longer tests
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
+  memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
   sim              Simulate whole nodes with faults (SEEDS=1..50 SECONDS=40; SEED=n replays one run)
   soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
@@ -122,6 +123,9 @@ check-scripts:
 	@sh tests/scripts/install.sh scripts
 	@. tests/scripts/cache.sh; actionlint
 	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh
+	@sh tests/scripts/install.sh python
+	@. tests/scripts/cache.sh; cd tests/memory && for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
+		"$$BUILD_CACHE/deploy/bin/python" -m $$words || exit 1; done
 
 reference:
 	@sh tests/scripts/install.sh build
@@ -144,6 +148,10 @@ compose-check: build
 
 api-check: build
 	@. tests/scripts/cache.sh; EXAMPLES=$(or $(EXAMPLES),30) SEED=$(SEED) sh tests/scripts/api.sh "$$CARGO_TARGET_DIR/release/trellis"
+
+memory-check: build
+	@sh tests/scripts/install.sh memory
+	@. tests/scripts/cache.sh; python3 -B tests/memory/check.py "$$CARGO_TARGET_DIR/release/trellis" $(CASES)
 
 # Uses the current kubectl context. See deploy/tests/k8s_check.py for the requirements.
 k8s-check:

@@ -10,6 +10,8 @@
 #   sh tests/scripts/install.sh deploy     the tools that check deploy/: promtool, HAProxy, dpkg-dev, Helm, Python packages
 #   sh tests/scripts/install.sh package    build, dpkg-dev and Helm
 #   sh tests/scripts/install.sh scripts    actionlint and ShellCheck
+#   sh tests/scripts/install.sh python     the Python packages of deploy, which include ruff and mypy
+#   sh tests/scripts/install.sh memory     Python and the tools that `make memory-check` runs
 #   sh tests/scripts/install.sh peers      the servers that `make bench-peers` compares with, where available
 #
 # It never prompts: it runs apt-get as root or through passwordless sudo. Everything else goes into the build cache. If
@@ -186,11 +188,9 @@ install_helm() {
 }
 
 # The schemas of Kubernetes' objects are a Python package.
-install_deploy() {
+install_python() {
     # shellcheck disable=SC2046
-    without_services apt_install $(missing_tools promtool=prometheus haproxy=haproxy python3=python3 dpkg-shlibdeps=dpkg-dev \
-        curl=curl ip=iproute2 nc=netcat-openbsd) \
-        $(python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv)
+    apt_install $(missing_tools python3=python3) $(python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv)
     wanted=deploy/tests/requirements.txt
     if ! cmp -s $wanted "$BUILD_CACHE/deploy/requirements.txt"; then
         say "install: pip install --requirement $wanted"
@@ -199,7 +199,19 @@ install_deploy() {
             die "pip can't install what $wanted names"
         cp $wanted "$BUILD_CACHE/deploy/"
     fi
+}
+
+install_deploy() {
+    # shellcheck disable=SC2046
+    without_services apt_install $(missing_tools promtool=prometheus haproxy=haproxy dpkg-shlibdeps=dpkg-dev \
+        curl=curl ip=iproute2 nc=netcat-openbsd)
+    install_python
     install_helm
+}
+
+install_memory() {
+    # shellcheck disable=SC2046
+    apt_install $(missing_tools python3=python3 ip=iproute2 unshare=util-linux)
 }
 
 install_package() {
@@ -270,6 +282,8 @@ case $group in
     deploy) install_deploy ;;
     package) install_package ;;
     scripts) install_scripts ;;
+    python) install_python ;;
+    memory) install_memory ;;
     peers) install_peers ;;
-    *) die "unknown group '$group': rust, build, test, clients, nextest, dashboard, deploy, package, scripts or peers" ;;
+    *) die "unknown group '$group': rust, build, test, clients, nextest, dashboard, deploy, package, scripts, python, memory or peers" ;;
 esac
