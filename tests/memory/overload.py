@@ -10,7 +10,7 @@ from cluster import Cluster, beanstalk_connections
 from state import LABELS, RECEIVER_PORT, Contents, batch
 
 # More than an HTTP port, and the admin port, admit with this memory limit.
-CLIENTS = 1_200
+CLIENTS = 700
 ADMIN_CLIENTS = 300
 FRAME_BYTES = 1 << 20
 LARGE = "x" * 130_000

@@ -165,7 +165,7 @@ def queues(contents: Contents) -> None:
     """A message gives each queue statistics. Jobs fill the memory that the limit on queues leaves."""
     contents.paths = contents.create_until_refused("queues", "PUT", lambda n: f"/v1/queues/{n:0200}", {}, 128)
     sent = contents.cluster.http().call_all((request("POST", f"{path}/messages", {"body": 1}) for path in contents.paths), 128)
-    contents.jobs += [int(response["messages"][0]["id"]) for response in sent]
+    contents.jobs += [int(response["messages"][0]["id"].removeprefix("msg_")) for response in sent]
     jobs(contents)
 
 
