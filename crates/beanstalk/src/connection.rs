@@ -5,7 +5,7 @@ use tokio::{task::yield_now, time::timeout};
 use tokio_util::sync::CancellationToken;
 use trellis_node::Call;
 use trellis_types::limits;
-use trellis_wire::beanstalk::{Decoder, Foreign, Request, Step};
+use trellis_wire::beanstalk::{Decoder, Foreign, Refusal, Request, Step};
 
 use crate::{
     backing::{Backing, Talk},
@@ -48,8 +48,15 @@ impl<S> Connection<S> {
         let socket = Arc::new(socket);
         let fetches = Arc::clone(&shared.fetches);
         let errors = Arc::clone(&shared.errors);
-        let pipeline = shared.pipelines.allowance();
-        let outbox = Outbox::new(Arc::clone(&socket), &shared.owed, pipeline, fetches, errors);
+        let (pipeline, watches) = (shared.pipelines.allowance(), shared.watches.allowance());
+        let outbox = Outbox::new(
+            Arc::clone(&socket),
+            &shared.owed,
+            pipeline,
+            watches,
+            fetches,
+            errors,
+        );
         match backing.connect(outbox.clone()) {
             Ok(session) => Some(Self {
                 socket,
@@ -246,6 +253,13 @@ impl<S: Talk> Reader<'_, S> {
                     Step::Foreign(protocol) => return Round::Foreign(protocol),
                     Step::Refuse { refusal, counts } => {
                         self.calls.push(Call::Refused { refusal, counts });
+                        answers += 1;
+                    }
+                    Step::Request(request @ Request::Watch(_)) if !self.outbox.may_watch() => {
+                        self.calls.push(Call::Refused {
+                            refusal: Refusal::OutOfMemory,
+                            counts: request.counted(),
+                        });
                         answers += 1;
                     }
                     Step::Request(request) => {

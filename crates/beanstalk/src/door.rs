@@ -60,6 +60,8 @@ pub struct DoorSettings {
     pub large_bodies_bytes_max: usize,
     /// Pipelined commands of all connections together, beyond a few for each. At the limit, pipelines are shorter.
     pub pipelined_commands_max: usize,
+    /// Watched tubes of all connections together, beyond a few for each. At the limit, `watch` gets `OUT_OF_MEMORY`.
+    pub watches_max: usize,
 }
 
 impl DoorSettings {
@@ -76,6 +78,7 @@ impl DoorSettings {
             arriving_bytes_max: limits::ARRIVING_BYTES_MAX,
             large_bodies_bytes_max: limits::LARGE_BODIES_BYTES_MAX,
             pipelined_commands_max: usize::MAX,
+            watches_max: usize::MAX,
         }
     }
 }
@@ -148,6 +151,8 @@ pub(crate) struct Shared {
     pub large: Arc<LargeBodies>,
     /// See [`DoorSettings::pipelined_commands_max`].
     pub pipelines: Arc<Pool>,
+    /// See [`DoorSettings::watches_max`].
+    pub watches: Arc<Pool>,
     /// See [`FETCHES`].
     pub fetches: Arc<Semaphore>,
     /// What clients were told in vain.
@@ -173,6 +178,7 @@ impl Shared {
             arriving: MemoryBudget::new(settings.arriving_bytes_max, settings.stall),
             large: LargeBodies::new(settings.large_bodies_bytes_max),
             pipelines: Pool::new(settings.pipelined_commands_max),
+            watches: Pool::new(settings.watches_max),
             fetches: Arc::new(Semaphore::new(FETCHES)),
             errors: Arc::default(),
             refusals: RateLimitedLog::new("refusing connections"),

@@ -37,7 +37,7 @@ impl ErrorReplies {
             Answer::Refused(Refusal::JobTooBig) => 3,
             Answer::NotFound => 4,
             Answer::NotIgnored => 5,
-            Answer::OutOfMemory => 6,
+            Answer::OutOfMemory | Answer::Refused(Refusal::OutOfMemory) => 6,
             Answer::InternalError => 7,
             Answer::Draining | Answer::Elsewhere => 8,
             _ => return,
@@ -60,6 +60,7 @@ mod tests {
             Refusal::UnknownCommand,
             Refusal::ExpectedCrlf,
             Refusal::JobTooBig,
+            Refusal::OutOfMemory,
         ];
         let errors = refusals.map(Answer::Refused);
         let others = [

@@ -65,6 +65,8 @@ struct State {
     reservation: Reservation<Outbox>,
     /// Calls that are unanswered, or whose replies are not written yet.
     pipeline: Allowance,
+    /// The length of the watch list, as of the latest answer.
+    watches: Allowance,
 }
 
 impl State {
@@ -102,6 +104,7 @@ impl Outbox {
         socket: Arc<Socket>,
         budget: &Arc<MemoryBudget<Self>>,
         pipeline: Allowance,
+        watches: Allowance,
         fetches: Arc<Semaphore>,
         errors: Arc<ErrorReplies>,
     ) -> Arc<Self> {
@@ -118,6 +121,7 @@ impl Outbox {
                 closing: None,
                 reservation,
                 pipeline,
+                watches,
             }),
             left: Notify::new(),
             room: Notify::new(),
@@ -140,6 +144,11 @@ impl Outbox {
         } else {
             state.room()
         }
+    }
+
+    /// Whether the watch list may grow. Unanswered commands can exceed the limit, but their number is bounded too.
+    pub(crate) fn may_watch(&self) -> bool {
+        self.state.lock().watches.room() > 0
     }
 
     /// Waits until [`Self::may_submit`] allows something.
@@ -297,6 +306,7 @@ impl Outbox {
     pub(crate) fn hang_up(&self) {
         let mut state = self.state.lock();
         state.backlog.end();
+        state.watches.set(0);
         self.settle(&mut state);
     }
 }
@@ -315,6 +325,9 @@ impl ReplySink for Outbox {
             scratch.clear();
             for answer in answers.drain(..) {
                 self.errors.note(&answer);
+                if let Answer::Watching(count) = &answer {
+                    state.watches.set(*count);
+                }
                 state.backlog.queue(answer, scratch);
             }
             let written = match state.backlog.leaves(scratch) {

@@ -493,6 +493,24 @@ async fn an_exhausted_pipeline_budget_shortens_pipelines_and_blocks_no_client() 
     }
 }
 
+#[tokio::test]
+async fn long_watch_lists_stop_growing_at_the_limit_and_short_ones_do_not() {
+    let fixture = Fixture::new();
+    let settings = DoorSettings {
+        watches_max: 50,
+        ..DoorSettings::on(vec![Listen::Tcp(([127, 0, 0, 1], 0).into())])
+    };
+    let Listen::Tcp(address) = fixture.opens_with(settings).await else {
+        panic!("asked for TCP");
+    };
+    for client in &mut [fixture.client(address).await, fixture.client(address).await] {
+        client.says("watch a\r\n").await;
+        client.hears("WATCHING 100\r\n").await;
+        client.says("watch b\r\nuse b\r\n").await;
+        client.hears("OUT_OF_MEMORY\r\nUSING b\r\n").await;
+    }
+}
+
 /// A large body has a place of its own: it keeps other large ones waiting, and nobody else.
 #[tokio::test]
 async fn who_stops_in_the_middle_of_a_large_body_keeps_no_small_one_waiting() {

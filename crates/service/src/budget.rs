@@ -48,7 +48,8 @@ impl Capacity {
         Self {
             share_bytes: part(128, 2 * MIB, 64 * MIB),
             waits: part(128 * KIB, 256, most),
-            connections: part(256 * KIB, 256, most),
+            // A busy connection holds about 45 KiB outside the budgets, and jobs may use most of the memory.
+            connections: part(512 * KIB, 256, most),
         }
     }
 }

@@ -8,12 +8,14 @@ use trellis_types::limits;
 /// What the kernel says for "no limit" in version 1: the largest number of whole pages.
 const NO_LIMIT: u64 = 1 << 62;
 
-/// What a node needs beside its jobs: caches, windows, connections, and what is on its way.
-const BESIDE_JOBS: u64 = 96 * 1024 * 1024;
+/// What even the smallest node needs in addition to its jobs and to the buffers that scale with its memory.
+const FIXED_BYTES: u64 = 64 * 1024 * 1024;
+/// Caches, write buffers and connections take a quarter of the memory under load. Storage stops growing at 2 GiB.
+const BUFFER_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// As many jobs as so many bytes of memory hold.
 pub(crate) fn jobs_in(bytes: u64) -> u64 {
-    let beside = BESIDE_JOBS.max(bytes / 5);
+    let beside = (FIXED_BYTES + BUFFER_BYTES_MAX.min(bytes / 4)).max(bytes / 5);
     (bytes.saturating_sub(beside) / limits::JOB_MEMORY_BYTES).clamp(1_000, limits::JOBS_MAX_DEFAULT)
 }
 
@@ -166,5 +168,13 @@ mod tests {
             ),
         ]);
         assert_eq!(found, Some(128 * MIB));
+    }
+
+    #[test]
+    fn small_nodes_keep_a_larger_part_of_their_memory_for_load() {
+        for (mib, for_jobs) in [(128, 32), (256, 128), (1_024, 704), (5_120, 4_096)] {
+            let jobs = (for_jobs << 20) / limits::JOB_MEMORY_BYTES;
+            assert_eq!(jobs_in(mib << 20), jobs, "{mib} MiB");
+        }
     }
 }

@@ -53,7 +53,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     }
     leave::on_failure();
     let descriptors = descriptors();
-    settings.connections_max = within(descriptors, settings.connections_max);
+    let connections = within_memory(settings.memory_bytes_max, settings.connections_max);
+    settings.connections_max = within(descriptors, connections);
 
     // Whatever can be refused is refused before anything is written.
     let sockets = inherited::sockets()?;
@@ -214,6 +215,20 @@ fn within(descriptors: Option<usize>, connections_max: usize) -> usize {
     allowed.min(connections_max)
 }
 
+/// How many beanstalkd connections fit. An idle one takes about 8 KiB with its socket, and a busy one three times as
+/// much outside the shared budgets, but jobs may use most of the memory.
+fn within_memory(bytes: u64, connections_max: usize) -> usize {
+    let allowed = crate::memory::share(bytes, 64 * 1024, connections_max);
+    if allowed < connections_max {
+        tracing::info!(
+            memory_bytes = bytes,
+            connections_max = allowed,
+            "the connection limit is lower than configured: each connection needs 64 KiB of the memory limit"
+        );
+    }
+    allowed
+}
+
 /// Connections that leave enough of `descriptors` for everything else.
 fn connections_for(descriptors: usize) -> usize {
     descriptors.saturating_sub(DESCRIPTORS_BESIDE.min(descriptors / 2))
@@ -276,8 +291,14 @@ fn door_settings(settings: &Settings) -> DoorSettings {
             probes,
             user_timeout: settings.user_timeout,
         },
-        owed_bytes_max: buffer(8, limits::OWED_BYTES_MAX),
-        arriving_bytes_max: buffer(8, limits::ARRIVING_BYTES_MAX),
+        owed_bytes_max: buffer(16, limits::OWED_BYTES_MAX),
+        arriving_bytes_max: buffer(16, limits::ARRIVING_BYTES_MAX),
+        pipelined_commands_max: crate::memory::share(
+            settings.memory_bytes_max,
+            32 * 1024,
+            usize::MAX,
+        ),
+        watches_max: crate::memory::share(settings.memory_bytes_max, 8 * 1024, usize::MAX),
         large_bodies_bytes_max: buffer(32, limits::LARGE_BODIES_BYTES_MAX),
         ..DoorSettings::on(listen.collect())
     }

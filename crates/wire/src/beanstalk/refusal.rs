@@ -11,6 +11,8 @@ pub enum Refusal {
     ExpectedCrlf,
     /// The announced body is longer than allowed; it has been read and thrown away.
     JobTooBig,
+    /// The node has no memory for the request. The decoder never returns this.
+    OutOfMemory,
 }
 
 impl Refusal {

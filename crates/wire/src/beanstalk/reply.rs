@@ -77,6 +77,7 @@ impl From<Refusal> for Reply {
             Refusal::UnknownCommand => Self::UnknownCommand,
             Refusal::ExpectedCrlf => Self::ExpectedCrlf,
             Refusal::JobTooBig => Self::JobTooBig,
+            Refusal::OutOfMemory => Self::OutOfMemory,
         }
     }
 }
