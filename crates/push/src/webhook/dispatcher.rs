@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::TaskTracker;
 use trellis_node::{Core, Node, Worker};
-
+use trellis_queue::managed::Queue;
 use trellis_types::TubeName;
 
 use super::{
@@ -57,7 +57,10 @@ pub(crate) struct Dispatcher {
 
 struct WorkerHandle {
     queue_worker: Arc<QueueWorker>,
-    config: watch::Sender<Option<WebhookConfig>>,
+    /// The settings that `config` was parsed from. Their text is shared with the state machine.
+    settings: Queue,
+    /// Shared with the worker, because the memory limit allows for only one parsed copy.
+    config: watch::Sender<Option<Arc<WebhookConfig>>>,
 }
 
 impl Dispatcher {
@@ -82,8 +85,8 @@ impl Dispatcher {
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
         let mut seen = Vec::new();
         while !*stop.borrow_and_update() {
-            if let Some(configs) = self.changed_configs(&mut seen) {
-                self.reconcile(configs);
+            if let Some(queues) = self.changed_queues(&mut seen) {
+                self.reconcile(queues);
             }
             let blocked = i64::try_from(self.blocked_count()).unwrap_or(i64::MAX);
             self.shared.metrics.resting.set(blocked);
@@ -94,9 +97,9 @@ impl Dispatcher {
         self.shared.tasks.wait().await;
     }
 
-    /// Returns the configuration of every active webhook, or `None` if the versions that it depends on still
-    /// equal `seen`.
-    fn changed_configs(&self, seen: &mut Vec<u64>) -> Option<BTreeMap<TubeName, WebhookConfig>> {
+    /// Returns the settings of every queue that may have an active webhook, or `None` if the versions that they
+    /// depend on still equal `seen`.
+    fn changed_queues(&self, seen: &mut Vec<u64>) -> Option<BTreeMap<TubeName, Queue>> {
         let cluster = self.shared.node.members().cluster().unwrap_or_default();
         let found = self.shared.core.look(|machine| {
             let is_paused = outgoing::state(machine, &cluster) != Outgoing::On;
@@ -110,45 +113,55 @@ impl Dispatcher {
             let noted = noted.map(|(name, queue)| (name.clone(), queue.clone()));
             Some(noted.collect::<Vec<_>>())
         });
-        let configs = found??.into_iter();
-        let configs = configs.filter_map(|(name, queue)| Some((name, WebhookConfig::of(&queue)?)));
-        Some(configs.collect())
+        Some(found??.into_iter().collect())
     }
 
-    fn reconcile(&self, mut configs: BTreeMap<TubeName, WebhookConfig>) {
+    /// Parses only the settings that have changed, one at a time. All of them together can take 60 MB.
+    fn reconcile(&self, mut queues: BTreeMap<TubeName, Queue>) {
         let mut workers = self.workers.lock();
-        workers.retain(|queue, handle| match configs.remove(queue) {
-            Some(new) if new.endpoint == handle.queue_worker.endpoint => {
-                handle.config.send_if_modified(|config| {
-                    let is_new = config.as_ref() != Some(&new);
-                    *config = Some(new);
-                    is_new
-                });
-                true
-            }
-            other => {
-                // A new version of the consumer gets a new worker, with a closed breaker.
-                configs.extend(other.map(|new| (queue.clone(), new)));
+        workers.retain(|name, handle| {
+            let Some(settings) = queues.remove(name) else {
                 handle.config.send_replace(None);
-                false
+                return false;
+            };
+            if settings == handle.settings {
+                return true;
+            }
+            match WebhookConfig::of(&settings) {
+                Some(new) if new.endpoint == handle.queue_worker.endpoint => {
+                    handle.settings = settings;
+                    handle.config.send_if_modified(|config| {
+                        let is_new = config.as_deref() != Some(&new);
+                        if is_new {
+                            *config = Some(Arc::new(new));
+                        }
+                        is_new
+                    });
+                    true
+                }
+                _ => {
+                    // A new version of the consumer gets a new worker, with a closed breaker.
+                    queues.insert(name.clone(), settings);
+                    handle.config.send_replace(None);
+                    false
+                }
             }
         });
-        for (queue, new) in configs {
-            let queue_worker = QueueWorker::new(
-                queue.clone(),
-                new.endpoint.clone(),
-                Arc::clone(&self.shared),
-            );
-            let (config, receiver) = watch::channel(Some(new));
+        for (name, settings) in queues {
+            let Some(new) = WebhookConfig::of(&settings) else {
+                continue;
+            };
+            let queue_worker =
+                QueueWorker::new(name.clone(), new.endpoint.clone(), Arc::clone(&self.shared));
+            let (config, receiver) = watch::channel(Some(Arc::new(new)));
             let running = Arc::clone(&queue_worker).run(receiver);
             drop(self.shared.tasks.spawn(running));
-            workers.insert(
-                queue,
-                WorkerHandle {
-                    queue_worker,
-                    config,
-                },
-            );
+            let handle = WorkerHandle {
+                queue_worker,
+                settings,
+                config,
+            };
+            workers.insert(name, handle);
         }
     }
 

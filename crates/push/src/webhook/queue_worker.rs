@@ -41,7 +41,7 @@ const LIMIT_POLL: Duration = Duration::from_millis(20);
 /// A timeout that is noticed this late shows that this node was stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 
-type ConfigUpdates = watch::Receiver<Option<WebhookConfig>>;
+type ConfigUpdates = watch::Receiver<Option<Arc<WebhookConfig>>>;
 
 /// Delivers messages from this node to one version of a queue's webhook consumer.
 pub(crate) struct QueueWorker {
