@@ -205,6 +205,12 @@ pub(super) async fn read_index(
 /// Makes the reads from this node's own state, which is as new as they need it.
 fn answer(core: &Arc<Inner>, running: &Running, mut tickets: Vec<Ticket>, at: Timestamp) {
     submit_ready_polls(core, running, &mut tickets);
+    // Each list has every tube, and only the reply budget bounds them, so they are built one at a time.
+    for ticket in tickets.extract_if(.., |ticket| matches!(ticket.read, Read::ListTubes)) {
+        let list = |machine: &Machine| look(machine, at, &ticket.read, &*core.bodies);
+        let answer = running.consensus.with_machine(list);
+        deliver(core, [(ticket, answer)]);
+    }
     let (asking, plain): (Vec<_>, Vec<_>) = tickets
         .into_iter()
         .partition(|ticket| matches!(ticket.read, Read::Stats | Read::StatsTube(_)));
