@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use trellis_checker::{history::SECOND, workload::scenario::LONG_TIMEOUT_S};
+use trellis_checker::{
+    history::{SECOND, managed::Event},
+    workload::scenario::LONG_TIMEOUT_S,
+};
 
 use super::{
     Place,
@@ -32,6 +35,7 @@ async fn share_a_key<P: Place>(context: &Context<P>, queue: &str) -> Result<(), 
         let request = Request::new("POST", "tokens").json(&form);
         tokens.push(context.expect(request, &[]).await?.body);
     }
+    context.record(Event::Ballast { messages: 2 });
     let mut ids = Vec::new();
     for caller in [0, 1, 0, 1] {
         let secret = tokens[caller]["token"].as_str().unwrap_or_default();

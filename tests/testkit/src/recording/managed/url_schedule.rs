@@ -102,8 +102,8 @@ impl<P: Place> Schedule<'_, P> {
     async fn wait_for_url(&self) -> Result<(), String> {
         loop {
             let expected = self.urls.get(self.stored().await? as usize);
-            let consumer = self.context.get(&self.queue, "/consumer").await?;
-            if expected.is_some_and(|url| consumer["url"] == *url) {
+            let queue = self.context.get(&self.queue, "").await?;
+            if expected.is_some_and(|url| queue["consumer"]["url"] == *url) {
                 return Ok(());
             }
             sleep(POLL).await;
@@ -113,6 +113,7 @@ impl<P: Place> Schedule<'_, P> {
     async fn run(&self, change: u32) -> Result<(), String> {
         let request = Request::new("POST", &format!("{}/run", self.path))
             .header("idempotency-key", &format!("run-{change}"));
+        self.context.record(Event::Ballast { messages: 1 });
         let run = self.context.expect(request, &[]).await?.body;
         let id = (run["id"].as_str()).ok_or_else(|| format!("a run sent no message: {run}"))?;
         let delivery = || {
