@@ -168,6 +168,23 @@ fn a_backup_of_the_previous_release_keeps_ttr_burial_and_a_paused_webhook() {
 }
 
 #[test]
+fn an_imported_webhook_keeps_its_headers_and_id_prefix() {
+    let (source, target) = (Shell::new(), Shell::new());
+    let receiver = Receiver::start(|_| Reaction::Answer(200, ""));
+    source.ok("queues create hook");
+    source.ok(&format!(
+        "webhooks set hook --url {} --header X-Tenant:a --id-prefix eu-",
+        receiver.url()
+    ));
+    target.ok(&import_line(&source, &target));
+    target.ok("queues resume hook");
+    target.ok("queues send hook 1");
+    let delivery = wait_for("delivery", || receiver.seen().pop().ok_or(()));
+    assert_eq!(delivery.header("x-tenant"), "a");
+    assert!(delivery.header("webhook-id").starts_with("eu-msg_"));
+}
+
+#[test]
 fn every_target_that_cannot_hold_a_queue_says_what_is_lost() {
     let (source, old) = (ledger(), Shell::old());
     let import = import_line(&source, &old);

@@ -262,6 +262,10 @@ impl Restore {
                     consumer.url = Some(saved.url);
                     consumer.secret = saved.secrets.first().map(|secret| secret.text().to_owned());
                     consumer.outage_grace_s = saved.outage_grace_s;
+                    // Omitted when empty, because they require feature level 3.
+                    consumer.headers = (!saved.headers.is_empty())
+                        .then(|| serde_json::from_value(json!(saved.headers)).unwrap_or_default());
+                    consumer.id_prefix = Some(saved.id_prefix).filter(|it| !it.is_empty());
                 }
                 preview(&self.api, name.as_str(), &change, false).map(|_| change.consumer)
             },
