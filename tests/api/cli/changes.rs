@@ -199,3 +199,24 @@ fn deleting_a_large_queue_reports_all_its_messages() {
         assert_eq!(shell.get("q")["code"], "queue_not_found");
     }
 }
+
+#[test]
+fn a_limited_redrive_keeps_the_order_of_a_key_with_mixed_priorities() {
+    let shell = Shell::new();
+    shell.ok("queues create q --per-key-ordered --max-retries 0 --dead-letter-queue dead --create-dead-letter-queue");
+    for number in 1..=3 {
+        let priority = 10 - number;
+        shell.ok(&format!(
+            "queues send q {number} --key k --priority {priority}"
+        ));
+        shell.ok("queues pull q");
+        shell.ok(&format!("queues fail q {number}.1"));
+    }
+    for number in 1..=3 {
+        shell.ok("queues redrive dead --limit 1");
+        let pulled = shell.ok("queues pull q --json").json()["messages"][0].take();
+        assert_eq!(pulled["body"], number);
+        let lease = pulled["lease_id"].as_str().expect("a lease");
+        shell.ok(&format!("queues ack q {lease}"));
+    }
+}

@@ -3,10 +3,12 @@
 
 use std::io::{self, IsTerminal as _};
 
+use jiff::Timestamp;
 use serde_json::json;
 use trellis_api::{
     Code, Operation as _, Problem,
     bulk::{Action, NewSelection, Selection, Verb},
+    fields::parse_id,
     messages::{Message, MessageState},
     routes::{ActOnMessages, ListDeadLetters, ListMessages, SelectMessages, ShowMessage},
     search::{DeadLetterQuery, Filter, MessageQuery},
@@ -189,13 +191,14 @@ impl BulkAction<'_> {
             ]
             .map(Some),
         };
-        let mut ids = Vec::new();
+        // The lists are in order of priority, so the oldest message of a key may come last.
+        let (mut found, mut has_keys) = (Vec::new(), false);
         for &state in states {
             let mut query = MessageQuery {
                 state,
                 ..MessageQuery::default()
             };
-            while ids.len() < limit {
+            while found.len() < limit || has_keys {
                 let page = match state {
                     None => {
                         let request = ListDeadLetters::request(name.clone(), ());
@@ -205,16 +208,21 @@ impl BulkAction<'_> {
                         .call(&ListMessages::request(name.clone(), ()).with_query(query.clone()))?,
                 }
                 .parse()?;
-                let eligible = page.messages.into_iter().filter(|it| self.applies_to(it));
-                ids.extend(eligible.map(|message| message.id));
+                for message in page.messages.into_iter().filter(|it| self.applies_to(it)) {
+                    has_keys |= self.verb == Verb::Redrive && message.key.is_some();
+                    let died = message.died.and_then(|it| it.at.parse::<Timestamp>().ok());
+                    found.push((died, parse_id("id", &message.id).ok(), message.id));
+                }
                 query.cursor = page.next;
                 if query.cursor.is_none() {
                     break;
                 }
             }
         }
-        ids.truncate(limit);
-        Ok(ids)
+        if has_keys {
+            found.sort();
+        }
+        Ok(found.into_iter().take(limit).map(|(.., id)| id).collect())
     }
 
     fn applies_to(self, message: &Message) -> bool {
