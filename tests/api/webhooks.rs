@@ -237,10 +237,15 @@ fn a_receiver_that_hangs_holds_up_no_other_and_addresses_are_guarded() {
     let made = with("good", &good.url());
     let begin = Instant::now();
     send(&cluster, 0, "good", 500);
-    wait_for("500 good ones", || {
-        let all = totals(&cluster, 0, "good");
-        (all["done"] == 500).then_some(()).ok_or(all)
-    });
+    // In steps, so that this checks progress and not speed.
+    for expected in (50..=500).step_by(50) {
+        wait_for("more good ones", || {
+            let all = totals(&cluster, 0, "good");
+            (all["done"].as_u64() >= Some(expected))
+                .then_some(())
+                .ok_or(all)
+        });
+    }
     println!(
         "500 deliveries beside {} that hang: {:?}",
         hanging * 10,

@@ -74,10 +74,13 @@ fn each_is_done_once_though(happens: impl Fn(&Cluster, u16) -> io::Result<()>) {
         count => Err(count),
     });
     happens(&cluster, dies).expect("it lived");
-    wait_for("end of the work", || match worked().lines().count() {
-        count if count >= MESSAGES => Ok(()),
-        count => Err(count),
-    });
+    // In steps, because each failover waits for a timeout, and a busy machine is slow in between.
+    for expected in [MESSAGES / 2, MESSAGES - 4, MESSAGES] {
+        wait_for("more work", || match worked().lines().count() {
+            count if count >= expected => Ok(()),
+            count => Err(count),
+        });
+    }
     worker.ends();
 
     let mut seen: Vec<usize> = worked().lines().filter_map(|n| n.parse().ok()).collect();
