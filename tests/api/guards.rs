@@ -104,7 +104,10 @@ fn revoking_a_token_ends_its_waiting_pulls_and_sockets_in_any_group() {
                 .expect("the reason")
                 .into_text()
                 .expect("text");
-            assert!(frame.contains("no_token"), "{frame}");
+            assert!(
+                frame.contains("no_token") && !frame.contains("provided"),
+                "{frame}"
+            );
             assert!(socket.read().expect("a frame").is_close());
             let others: Vec<_> = (0..20)
                 .map(|_| scope.spawn(|| post(client, &bearer, "/queues/q/settle", &json!({})).0))

@@ -105,7 +105,7 @@ impl AccessControl {
     pub fn caller(&self, address: SocketAddr, headers: &HeaderMap) -> Caller {
         let token = match &self.0.file {
             Some(file) => file.bearer(headers),
-            None => Err(TokenError::Missing),
+            None => token_file::bearer(headers).and(Err(TokenError::Invalid)),
         };
         let is_trusted = match self.0.policy {
             TokenPolicy::Nobody => true,
