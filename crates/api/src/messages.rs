@@ -209,7 +209,7 @@ pub struct Holder {
 /// A page of messages.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Messages {
-    /// In order of delivery, due time or burial. Messages with a key are grouped by key.
+    /// In order of priority, due time or burial. Messages with a key are grouped by key.
     pub messages: Vec<Message>,
     /// The `cursor` of the next page. Omitted on the last page. An empty page need not be the last.
     #[serde(skip_serializing_if = "Option::is_none")]
