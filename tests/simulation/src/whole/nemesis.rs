@@ -355,7 +355,9 @@ impl Nemesis {
             }
             Fault::Restore => return self.plan_restore(world),
             Fault::Copy => {
-                if !self.doing.is_empty() || world.is_admitting() {
+                // A copy of a node that has not joined yet may join first, and then the original must stop.
+                let is_empty = (world.houses[victim].status()).is_some_and(|it| it.last_log == 0);
+                if !self.doing.is_empty() || world.is_admitting() || is_empty {
                     return;
                 }
                 // Whom nobody has heard for seconds has gone: then the copy may be the node, moved.
