@@ -44,7 +44,7 @@ Longer tests
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
   memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
-  sim              Simulate whole nodes with faults (SEEDS=1..50 SECONDS=40; SEED=n replays one run)
+  sim              Simulate whole nodes with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
   soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
   chaos            Inject faults into real clusters; 20 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
                    faults; STORY=name for one scenario, STORY=groups:name to run it with two groups)

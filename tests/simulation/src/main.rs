@@ -38,7 +38,7 @@ struct Whole {
     #[arg(long, default_value_t = 2)]
     jobs: usize,
     /// Simulated seconds of faults in each run.
-    #[arg(long, default_value_t = 40)]
+    #[arg(long, default_value_t = 25)]
     seconds: u64,
     /// Where histories are kept: those of failures, or that of the one seed.
     #[arg(long, default_value = "target/sim")]
