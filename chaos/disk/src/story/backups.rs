@@ -73,9 +73,10 @@ impl Stage<'_> {
             let keep = ["nothing", "prefix", "pages"][self.chance.random_range(0..3)];
             let names = ["nothing", "prefix"][self.chance.random_range(0..2)];
             let seed: u32 = self.chance.random();
+            // First, because the cut ends the hang and the process must not go on after it.
+            child.kill()?;
             self.disk
                 .tell(&format!("cut keep={keep} names={names} seed={seed}"))?;
-            child.kill()?;
         }
         self.disk.tell("off all")?;
         let status = child.wait()?;
@@ -148,6 +149,8 @@ fn every(
             let once = once.with_context(|| format!("{operation} {after}"))?;
             // What is left would make the disk slower, and be in the way.
             let _ = std::fs::remove_dir_all(&folder);
+            // Otherwise the next power cut could bring it back.
+            stage.disk.tell("sync")?;
             match once {
                 None => break,
                 Some(was_whole) => {
@@ -203,6 +206,9 @@ fn restore_once(
         _ => bail!("restored again: {code}: {again}"),
     };
     let (code, said) = stage.ask(&["recover", "--json", "--data-dir", &data])?;
-    ensure!(code == 0 && said["jobs"] == JOBS, "{code}: {said}");
+    ensure!(
+        code == 0 && said["jobs"] == JOBS,
+        "{code}: {said}; the second restore said {again}"
+    );
     Ok(Some(was_whole))
 }
