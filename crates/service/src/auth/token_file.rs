@@ -6,7 +6,7 @@ use http::{HeaderMap, header};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use toml::value::Datetime;
-use trellis_tls::{Watched, is_same, random, sha256};
+use trellis_tls::{Watched, is_same, sha256};
 
 use super::permissions::Permissions;
 
@@ -199,8 +199,9 @@ impl GeneratedToken {
                 "invalid name {name:?}; expected 1 to 100 bytes of printable text"
             ));
         }
-        let id = to_hex(&random()?[..6]);
-        let secret = to_hex(&random()?);
+        // This generator is cryptographically secure. The system seeds it, or the simulation does.
+        let id = to_hex(&rand::random::<[u8; 6]>());
+        let secret = to_hex(&rand::random::<[u8; 32]>());
         let hash = to_hex(&sha256(secret.as_bytes()));
         let quoted = |text: &str| toml::Value::from(text).to_string();
         let rights = rights
