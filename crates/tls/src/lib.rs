@@ -27,7 +27,7 @@ pub use pair::provider;
 pub use peers::{NoTls, PeerTls};
 pub use pem::normalize_pem;
 pub use port::{PortFigures, PortState};
-pub use secret::{hmac_sha256, is_same, random, sha256};
+pub use secret::{hmac_sha256, is_same, sha256};
 pub use server::{ClientCertificates, ServerTls, begins_with_tls};
 pub use socket::TlsSocket;
 pub use stream::{Mode, ServerStream};

@@ -1,4 +1,4 @@
-use ring::{digest, hmac, rand, rand::SecureRandom as _};
+use ring::{digest, hmac};
 use subtle::ConstantTimeEq as _;
 
 /// SHA-256 of `bytes`.
@@ -22,16 +22,4 @@ pub fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
 /// Whether both are the same; takes as long whatever they have in common.
 pub fn is_same(one: &[u8; 32], other: &[u8; 32]) -> bool {
     one.ct_eq(other).into()
-}
-
-/// 256 bits that nobody can guess.
-///
-/// # Errors
-///
-/// The system has none to give.
-pub fn random() -> Result<[u8; 32], &'static str> {
-    let mut bytes = [0; 32];
-    let filled = rand::SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| "the system's random number generator failed")?;
-    Ok(bytes)
 }

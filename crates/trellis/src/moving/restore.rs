@@ -263,8 +263,9 @@ impl Restore {
                     consumer.secret = saved.secrets.first().map(|secret| secret.text().to_owned());
                     consumer.outage_grace_s = saved.outage_grace_s;
                     // Omitted when empty, because they require feature level 3.
-                    consumer.headers = (!saved.headers.is_empty())
-                        .then(|| serde_json::from_value(json!(saved.headers)).unwrap_or_default());
+                    let headers = saved.headers.iter();
+                    let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
+                    consumer.headers = (!saved.headers.is_empty()).then(|| headers.collect());
                     consumer.id_prefix = Some(saved.id_prefix).filter(|it| !it.is_empty());
                 }
                 preview(&self.api, name.as_str(), &change, false).map(|_| change.consumer)

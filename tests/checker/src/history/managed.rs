@@ -25,7 +25,7 @@ pub enum Event {
     Sending { message: usize },
     /// The cluster acknowledged it.
     Sent { message: usize },
-    /// So many further messages are sent that are not among those of the scenario.
+    /// Additional messages that are not in the scenario's plan. They count only towards `total-jobs`.
     Ballast { messages: u64 },
     /// A consumer received a message. Deliveries are numbered in the order of these events.
     Delivered(Delivery),

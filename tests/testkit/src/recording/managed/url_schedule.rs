@@ -21,7 +21,7 @@ use super::{
 };
 
 const CHANGES: u32 = 24;
-/// So many changes are followed by one run, unless the outcome of one is unknown.
+/// The number of changes between two runs. A run also follows every unacknowledged change.
 const CHANGES_PER_RUN: u32 = 6;
 const POLL: Duration = Duration::from_millis(200);
 
