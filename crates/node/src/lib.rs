@@ -31,6 +31,7 @@ mod reply_sink;
 mod server_stats;
 mod session;
 mod settings;
+mod spare_capacity;
 pub mod upkeep;
 
 pub use answer::{Answer, Delivered, TubeStats};

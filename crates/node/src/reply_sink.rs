@@ -6,7 +6,7 @@ use std::sync::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::Answer;
+use crate::{Answer, spare_capacity::SpareCapacity as _};
 
 /// One connection's way out, implemented by a door.
 pub trait ReplySink: Send + Sync {
@@ -98,6 +98,7 @@ impl Line {
             if !buffer.is_empty() {
                 self.sink.deliver(&mut buffer);
                 buffer.clear();
+                buffer.release_spare();
             }
             if let Some(why) = close {
                 self.sink.close(why);

@@ -21,7 +21,10 @@ use trellis_wire::beanstalk::Request;
 use self::{
     confirm::Confirmation, gather::PartialAnswers, plan::is_reserve, reserve::MultiGroupReserve,
 };
-use crate::{Answer, Call, CloseReason, Refer, call::Noted, groups::LegRequest};
+use crate::{
+    Answer, Call, CloseReason, Refer, call::Noted, groups::LegRequest,
+    spare_capacity::SpareCapacity as _,
+};
 
 /// How long a client waits for a group to register which of its tubes the client uses or watches.
 const REFERENCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -309,6 +312,7 @@ impl Router {
                 self.actions.push(Action::Answer(answer));
             }
         }
+        self.slots.release_spare();
         flushed
     }
 

@@ -17,7 +17,7 @@ use super::{
     delivery::DeliveryLease,
     tubes::Way,
 };
-use crate::{Answer, Call, CloseReason, Counters, Line};
+use crate::{Answer, Call, CloseReason, Counters, Line, spare_capacity::SpareCapacity as _};
 pub(crate) use delivery::TakenBack;
 use kicking::Kicking;
 
@@ -339,7 +339,15 @@ impl Connection {
 
     /// Hands what is ready to the line; whether somebody has to deliver it.
     pub(crate) fn deliver(&mut self) -> bool {
-        !self.ready.is_empty() && self.line.push(self.ready.drain(..))
+        if self.ready.is_empty() {
+            return false;
+        }
+        let must_deliver = self.line.push(self.ready.drain(..));
+        self.ready.release_spare();
+        self.slots.release_spare();
+        self.watched.release_spare();
+        self.refers.release_spare();
+        must_deliver
     }
 
     /// Tells a half-closed session's wait, if there may be one, that it is over.

@@ -1,0 +1,50 @@
+//! Frees what a burst of pipelined commands has added to a connection's buffers. No budget counts unused capacity,
+//! so thousands of connections that each had one burst could otherwise exhaust the node's memory.
+
+use std::collections::VecDeque;
+
+/// The entries that a buffer always keeps, so that a connection without a pipeline never reallocates.
+const KEPT: usize = 8;
+
+/// A buffer that can return unused capacity.
+pub(crate) trait SpareCapacity {
+    /// Shrinks a buffer that is less than a quarter full. The cost is constant per removed entry.
+    fn release_spare(&mut self);
+}
+
+fn reduced(len: usize, capacity: usize) -> Option<usize> {
+    (capacity > KEPT.max(4 * len)).then(|| KEPT.max(2 * len))
+}
+
+impl<T> SpareCapacity for Vec<T> {
+    fn release_spare(&mut self) {
+        if let Some(capacity) = reduced(self.len(), self.capacity()) {
+            self.shrink_to(capacity);
+        }
+    }
+}
+
+impl<T> SpareCapacity for VecDeque<T> {
+    fn release_spare(&mut self) {
+        if let Some(capacity) = reduced(self.len(), self.capacity()) {
+            self.shrink_to(capacity);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn capacity_follows_the_length_with_few_reallocations() {
+        let (mut buffer, mut reallocations): (VecDeque<_>, _) = ((0..1_024).collect(), 0);
+        while buffer.pop_front().is_some() {
+            let before = buffer.capacity();
+            buffer.release_spare();
+            reallocations += usize::from(buffer.capacity() != before);
+            assert!(buffer.capacity() <= KEPT.max(4 * buffer.len()));
+        }
+        assert!(reallocations <= 7, "{reallocations}");
+    }
+}
