@@ -12,12 +12,16 @@ pub(super) const FAILURE_BYTES: u64 = 512;
 /// One step of a queue's statistics.
 const STEP_BYTES: u64 = 128;
 const QUEUE_BYTES: u64 = 2_048;
+/// The task and the session that wait for a webhook's messages.
+const CONSUMER_BYTES: u64 = 16 * 1_024;
 const DOCUMENT_BYTES: u64 = 512;
 const LANE_BYTES: u64 = 448;
 /// The index entries of a message with a key.
 const KEYED_BYTES: u64 = 96;
 const LABEL_BYTES: u64 = 80;
-pub(super) const SMALL_CHANGE_BYTES: u64 = 1_024;
+const SMALL_CHANGE_BYTES: u64 = 1_024;
+/// Enough to give a queue a consumer with an ordinary URL.
+const NEW_CONSUMER_BYTES: u64 = CONSUMER_BYTES + 2 * SMALL_CHANGE_BYTES;
 
 /// What memory is needed for. Some uses may exceed the limit by a fraction, so that a full cluster can be observed and drained.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +61,16 @@ impl Machine {
             more @ ..=SMALL_CHANGE_BYTES => self.has_bytes(more, Purpose::Delivery),
             more => self.has_bytes(more, Purpose::Growth),
         }
+    }
+
+    /// Changing the consumer may be the only way to drain a queue, so it may use the headroom. Beyond that, the queue
+    /// must be small compared with its backlog: thousands of queues with one message each would exhaust the memory.
+    pub(super) fn may_grow_to_drain(&self, before: u64, after: u64, backlog: u64) -> bool {
+        let more = after.saturating_sub(before);
+        let is_small = after.saturating_mul(4) <= backlog.saturating_mul(message_bytes());
+        backlog > 0
+            && more <= NEW_CONSUMER_BYTES
+            && (is_small || self.has_bytes(more, Purpose::Delivery))
     }
 
     /// Whether the memory limit leaves room for a job of a plain tube.
@@ -142,9 +156,12 @@ pub(super) fn stored_document_bytes(document: &Document) -> u64 {
     document_bytes(&document.name, document.value.len())
 }
 
-/// Webhook delivery keeps a parsed copy of the notes.
+/// The notes are opaque here, so any notes count as a webhook. Its parsed settings take twice their size.
 pub(super) fn queue_bytes(notes: &[u8]) -> u64 {
-    sized(QUEUE_BYTES, notes.len().saturating_mul(2))
+    match notes.len() {
+        0 => QUEUE_BYTES,
+        length => sized(QUEUE_BYTES + CONSUMER_BYTES, length.saturating_mul(3)),
+    }
 }
 
 /// A queue with its statistics, but without its messages.

@@ -9,7 +9,7 @@ use trellis_types::{
 use super::{
     super::Machine,
     Managed,
-    memory::{FAILURE_BYTES, SMALL_CHANGE_BYTES, queue_bytes},
+    memory::{FAILURE_BYTES, queue_bytes},
 };
 use crate::{
     Key, Outcome, TubeId,
@@ -50,13 +50,12 @@ impl Machine {
             .and_then(|tube| self.tubes.get(tube));
         let reserved = converted.map_or(0, |tube| tube.jobs().saturating_mul(FAILURE_BYTES));
         let size = queue_bytes(&set.notes).saturating_add(reserved);
-        // Changing the consumer may be the only way to drain a queue.
-        let has_backlog = known
+        let backlog = known
+            .filter(|_| !is_new)
             .and_then(|tube| self.tubes.get(tube))
-            .is_some_and(|tube| tube.has_jobs());
-        let may_drain =
-            has_backlog && !is_new && size.saturating_sub(size_before) <= SMALL_CHANGE_BYTES;
-        if !may_drain && !self.may_grow(size_before, size) {
+            .map_or(0, |tube| tube.jobs());
+        if !self.may_grow(size_before, size) && !self.may_grow_to_drain(size_before, size, backlog)
+        {
             return Err(Refusal::MemoryFull);
         }
         Ok((size_before, size))

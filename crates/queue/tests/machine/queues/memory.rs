@@ -192,6 +192,25 @@ fn a_backlog_far_above_the_limit_can_get_a_consumer() {
 }
 
 #[test]
+fn consumers_count_against_the_limit() {
+    let (mut story, ann) = small_cluster(3);
+    story.queue(ann, "other", twice());
+    story.sends_all(ann, "other", vec![message("body")]);
+    let mut set_consumer = |tube: &str| {
+        let set = SetQueue {
+            tube: name(tube),
+            version: None,
+            policy: twice(),
+            salt: 0,
+            notes: vec![0; 100].into(),
+        };
+        story.told(ann, Command::SetQueue(Box::new(set)))
+    };
+    assert!(matches!(set_consumer("mail"), Told::Set { .. }));
+    assert_eq!(set_consumer("other"), FULL, "its backlog is too small");
+}
+
+#[test]
 fn a_put_frees_expired_records() {
     let (mut story, ann) = small_cluster(3);
     for id in 0.. {
