@@ -1,6 +1,9 @@
 //! Selections fix the set of messages for a later action. Messages that arrive afterwards are never included.
 
-use std::time::{Duration, Instant};
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
@@ -42,13 +45,14 @@ pub(crate) async fn select(
     let mut counting = selection.clone();
     let mut is_complete = false;
     while start.elapsed() < COUNT_TIMEOUT {
-        let Some(found) = counting.next(cx.local, EXAMINED_MAX, false).await? else {
+        let missing = SAMPLE.saturating_sub(sample.len());
+        let page = counting.scan(cx.local, EXAMINED_MAX, missing, false);
+        let Some((found, count)) = page.await? else {
             is_complete = true;
             break;
         };
-        selection.count += found.len() as u64;
-        let missing = SAMPLE.saturating_sub(sample.len());
-        sample.extend(found.into_iter().take(missing));
+        selection.count += count as u64;
+        sample.extend(found);
     }
     let is_dead = body.state == Some(MessageState::Dead);
     let result = cx.local.read_linearizable(move |replica| {
@@ -331,6 +335,19 @@ impl Selection {
         limit: usize,
         in_flight: bool,
     ) -> Result<Option<Vec<MessageView>>, Problem> {
+        let page = self.scan(local, limit, limit, in_flight).await?;
+        Ok(page.map(|(messages, _)| messages))
+    }
+
+    /// Advances by one page, and returns the first `keep` of its messages and the number of all. Only those that are
+    /// returned count towards `limit`.
+    async fn scan(
+        &mut self,
+        local: &LocalQueues,
+        limit: usize,
+        keep: usize,
+        in_flight: bool,
+    ) -> Result<Option<(Vec<MessageView>, usize)>, Problem> {
         let Some(state) = self.state(in_flight) else {
             self.search = (STATES.len(), Position::default());
             return Ok(None);
@@ -338,12 +355,15 @@ impl Selection {
         let selection = self.clone();
         let reading = local.read_linearizable(move |replica| {
             let (queue, bounds) = (&selection.queue, (limit, EXAMINED_MAX));
-            // Exclude what the command would skip, or every pass would find it again.
+            let count = Cell::new(0);
             let wanted = |view: &MessageView| {
-                selection.matches(view) && replica.machine.was_there(view.job, selection.before())
+                // Exclude what the command would skip, or every pass would find it again.
+                selection.matches(view)
+                    && replica.machine.was_there(view.job, selection.before())
+                    && count.replace(count.get() + 1) < keep
             };
             let takes_held = in_flight || state == MessageState::InFlight;
-            match selection.keyed {
+            let found = match selection.keyed {
                 KeyedSearch::At(position) => search_keyed(
                     replica,
                     queue,
@@ -357,10 +377,11 @@ impl Selection {
                         (view.key.is_none() || view.queue != *queue) && wanted(view)
                     })
                 }
-            }
+            };
+            (found, count.get())
         });
         // If the tube no longer exists, the search ends.
-        let found = reading.await?;
+        let (found, count) = reading.await?;
         match (self.keyed, found.as_ref().and_then(|found| found.next)) {
             (KeyedSearch::At(_), next) => {
                 self.keyed = next.map_or(KeyedSearch::Finished, KeyedSearch::At)
@@ -368,7 +389,8 @@ impl Selection {
             (KeyedSearch::Finished, Some(next)) => self.search.1 = next,
             (KeyedSearch::Finished, None) => self.search = (self.search.0 + 1, Position::default()),
         }
-        Ok(Some(found.map_or_else(Vec::new, |found| found.messages)))
+        let messages = found.map_or_else(Vec::new, |found| found.messages);
+        Ok(Some((messages, count)))
     }
 }
 

@@ -77,32 +77,40 @@ async fn local_usage(
     let mut by_day = BTreeMap::new();
     let mut queues = Vec::new();
     for begin in (0..).step_by(TUBES_PER_READ) {
+        let caller = caller.clone();
+        // Summed during the read, because the steps of all its queues together would take 25 MB.
         let result = local.read_linearizable(move |replica| {
-            let mut tubes = replica
-                .machine
-                .tubes()
-                .skip(begin)
-                .take(TUBES_PER_READ)
-                .peekable();
+            let tubes = replica.machine.tubes().skip(begin).take(TUBES_PER_READ);
+            let mut tubes = tubes.peekable();
             tubes.peek()?;
-            let used =
-                |name: &TubeName| Some((name.clone(), history(replica, name, Span::Day, count)?));
-            Some(tubes.filter_map(used).collect::<Vec<_>>())
+            let may_read =
+                |name: &&TubeName| caller.may(Permission::Queue(Access::Read, name.as_str()));
+            let (mut days, mut used) = (BTreeMap::<u64, u64>::new(), Vec::new());
+            for name in tubes.filter(may_read) {
+                let mut operations = 0;
+                for (number, totals) in history(replica, name, Span::Day, count).unwrap_or_default()
+                {
+                    operations += totals.operations;
+                    *days.entry(number).or_default() += totals.operations;
+                }
+                if operations > 0 {
+                    used.push((name.clone(), operations));
+                }
+            }
+            Some((days, used))
         });
-        let Some(found) = result.await? else { break };
-        for (name, steps) in found {
-            if !caller.may(Permission::Queue(Access::Read, name.as_str())) {
-                continue;
-            }
-            let mut operations = 0;
-            for (number, totals) in steps {
-                operations += totals.operations;
-                *by_day.entry(day(number)).or_default() += totals.operations;
-            }
-            if operations > 0 {
-                queues.push((name.to_string(), operations));
-            }
+        let Some((days, used)) = result.await? else {
+            break;
+        };
+        for (number, operations) in days {
+            *by_day.entry(day(number)).or_default() += operations;
         }
+        queues.extend(used);
+        queues.sort_by_key(|(_, operations)| Reverse(*operations));
+        queues.truncate(BUSIEST);
     }
-    Ok((by_day, queues))
+    let queues = queues
+        .into_iter()
+        .map(|(name, operations)| (name.to_string(), operations));
+    Ok((by_day, queues.collect()))
 }
