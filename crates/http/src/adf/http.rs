@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
-use trellis_service::{Caller, check_owner};
+use trellis_service::{Caller, Permit, check_owner};
 use trellis_wire::adf::{Action, Encoding};
 
 use super::{
@@ -68,6 +68,7 @@ pub(super) async fn ask(
             .into_response();
     }
     let body = if action.pushes() { body } else { Bytes::new() };
+    let mut memory = Permit::default();
     let answer = match encoding.request(action, &asked.requestid, &asked.queue, body) {
         Err(answer) => answer,
         Ok(request) => {
@@ -76,7 +77,10 @@ pub(super) async fn ask(
                 Action::Pull => match (adf.local.reserve_connection(&caller))
                     .and_then(|slot| Ok((slot, adf.local.reserve_wait(&caller)?)))
                 {
-                    Ok(_waiting) => adf.pull(&request).await,
+                    Ok(_waiting) => adf.pull(&request).await.map(|(done, permit)| {
+                        memory = permit;
+                        done
+                    }),
                     Err(problem) => Err(words(&problem, &request.queue)),
                 },
                 Action::Delete | Action::LeftCancel | Action::RightCancel => {
@@ -104,5 +108,5 @@ pub(super) async fn ask(
         Encoding::Json => "application/json",
         Encoding::Binary => "application/octet-stream",
     };
-    ([(header::CONTENT_TYPE, kind)], answer).into_response()
+    ([(header::CONTENT_TYPE, kind)], memory.attach(answer.into())).into_response()
 }

@@ -13,7 +13,7 @@ use trellis_queue::{
     managed::{DocumentKind, Phase, Pull},
 };
 use trellis_service::{
-    LeaseGuard, LocalQueues, StateView, check_consumer, hash, read_body, recheck_consumer,
+    LeaseGuard, LocalQueues, Permit, StateView, check_consumer, hash, read_body, recheck_consumer,
 };
 use trellis_types::{JobId, TubeName, limits};
 use trellis_wire::adf::{Action, Done, Request, Unsayable};
@@ -108,8 +108,8 @@ impl Drop for Waits<'_> {
 }
 
 impl Adf {
-    /// Gets a message, or waits for one.
-    pub(super) async fn pull(&self, request: &Request) -> Outcome {
+    /// Gets a message, or waits for one. The permit covers the memory of the response.
+    pub(super) async fn pull(&self, request: &Request) -> Result<(Done, Permit), String> {
         let problem = |problem: Problem| words(&problem, &request.queue);
         let taken = || is_taken(&request.id);
         let _waits = Waits::new(self, &request.id).ok_or_else(taken)?;
@@ -126,19 +126,25 @@ impl Adf {
             job: came.message.job.0,
             attempt: came.message.attempt,
         };
-        let body = match self.note(request, &pulled).await {
-            Ok(()) => read_body(came.body).await.map_err(problem),
-            Err(why) => Err(why),
-        };
+        let body: Result<_, String> = async {
+            let bytes = came.body.bytes() as usize;
+            let permit = self.local.reserve_memory(request.queue.as_str(), bytes);
+            let permit = permit.await.map_err(problem)?;
+            self.note(request, &pulled).await?;
+            Ok((read_body(came.body).await.map_err(problem)?, permit))
+        }
+        .await;
         let release = [(pulled.delivery(), end(Action::LeftCancel))];
         if body.is_ok() || finish(&self.local, &request.queue, release).await.is_ok() {
             guard.disarm();
         }
-        Ok(Done::Pulled {
-            body: body?,
+        let (body, permit) = body?;
+        let done = Done::Pulled {
+            body,
             duplications: pulled.attempt.saturating_sub(1),
             message: pulled.job,
-        })
+        };
+        Ok((done, permit))
     }
 
     /// Remembers what a pull got, unless another one of that name was quicker.
