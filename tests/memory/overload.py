@@ -178,6 +178,12 @@ def adf_pulls(cluster: Cluster, crowd: Crowd) -> None:
     crowd.run()
 
 
+def adf_http_pulls(cluster: Cluster, crowd: Crowd) -> None:
+    paths = (f"/queue/pull.json?queue={LARGE_QUEUES[n % len(LARGE_QUEUES)]}&requestid=stalled{n}" for n in range(CLIENTS))
+    crowd.add(cluster.leader.adf, (b"".join(request("GET", f"{path}-{n}") for n in range(8)) for path in paths), reads=False)
+    crowd.run(quiet=6)
+
+
 def beanstalk_idle(cluster: Cluster, crowd: Crowd) -> None:
     crowd.add(cluster.leader.port, repeat(b"watch empty\r\nignore default\r\nreserve\r\n", beanstalk_connections() + 100))
     crowd.run()
@@ -216,5 +222,6 @@ def deliveries(cluster: Cluster, crowd: Crowd) -> None:
 CASES = [
     *(pulls, stalled_pulls, long_polls, settles, lists, exports, searches, selections, stats, metrics, backups),
     *(unfinished_headers, unfinished_bodies, worker_frames, stalled_workers, idle_workers, adf_pulls),
-    *(beanstalk_idle, beanstalk_stalled, beanstalk_watches, deliveries, adf_frames, beanstalk_puts, imports, sends),
+    *(beanstalk_idle, beanstalk_stalled, beanstalk_watches, adf_http_pulls),
+    *(deliveries, adf_frames, beanstalk_puts, imports, sends),
 ]

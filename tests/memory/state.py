@@ -184,10 +184,18 @@ def tokens(contents: Contents) -> None:
 def webhooks(contents: Contents) -> None:
     headers = {f"x-header-{n:02}": "v" * 490 for n in range(16)}
     consumer = {"kind": "url", "url": f"http://{HOST}:{RECEIVER_PORT}/".ljust(2048, "p"), "headers": headers}
-    contents.paths = [f"/v1/queues/{n:0200}" for n in range(5_100)]
+    fill_with_webhooks(contents, consumer, 5_100)
+
+
+def small_webhooks(contents: Contents) -> None:
+    fill_with_webhooks(contents, {"kind": "url", "url": f"http://{HOST}:{RECEIVER_PORT}/"}, 10_000)
+
+
+def fill_with_webhooks(contents: Contents, consumer: object, queue_count: int) -> None:
+    contents.paths = [f"/v1/queues/{n:0200}" for n in range(queue_count)]
     contents.cluster.http().call_all(request("PUT", path, {}) for path in contents.paths)
     contents.create_until_refused("webhooks", "PUT", lambda n: f"/v1/queues/{n:0200}/consumer", consumer, 32)
     jobs(contents)
 
 
-CASES = [jobs, tubes, keys, labels, failures, leases, dedup, idempotency, queues, schedules, tokens, webhooks]
+CASES = [jobs, tubes, keys, labels, failures, leases, dedup, idempotency, queues, schedules, tokens, webhooks, small_webhooks]
