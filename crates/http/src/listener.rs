@@ -76,6 +76,15 @@ impl Connection {
     }
 }
 
+/// Binds a nonblocking listener, which needs no runtime yet.
+pub(crate) fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
+    let listener = std::net::TcpListener::bind(address)?;
+    // The default backlog of 128 resets connections when many clients arrive at once. The kernel caps this value.
+    SockRef::from(&listener).listen(i32::MAX)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
 /// Serves a port for as long as the process runs. Beyond `connections_max`, a reserve of connections takes one short
 /// request each, so that open connections cannot lock out probes and producers. Further clients wait in the backlog.
 pub(crate) async fn serve(

@@ -43,10 +43,8 @@ const LISTINGS_MAX: usize = 4;
 impl AdminPort {
     /// Binds the address. `[::]` means all IPv4 and IPv6 addresses.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
-        let listener = TcpListener::bind(address)?;
-        listener.set_nonblocking(true)?;
         Ok(Self {
-            listener,
+            listener: crate::listener::bind(address)?,
             access: AccessControl::default(),
             tls: None,
         })

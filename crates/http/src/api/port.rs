@@ -5,7 +5,6 @@ use std::{
 };
 
 use axum::Router;
-use socket2::SockRef;
 use trellis_node::Node;
 use trellis_service::AccessControl;
 use trellis_tls::ServerTls;
@@ -23,12 +22,8 @@ pub struct ApiPort {
 impl ApiPort {
     /// Binds the address. `[::]` means all IPv4 and IPv6 addresses.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
-        let listener = TcpListener::bind(address)?;
-        // The default backlog of 128 resets connections when many clients arrive at once. The kernel caps this value.
-        SockRef::from(&listener).listen(i32::MAX)?;
-        listener.set_nonblocking(true)?;
         Ok(Self {
-            listener,
+            listener: crate::listener::bind(address)?,
             tls: None,
         })
     }
