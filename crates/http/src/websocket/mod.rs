@@ -17,7 +17,7 @@ pub(crate) use upgrade::Upgrade;
 pub(crate) fn going_away() -> CloseFrame {
     CloseFrame {
         code: close_code::AWAY,
-        reason: "this node is not serving requests: connect to another node".into(),
+        reason: "the session has ended: reconnect, preferably to another node".into(),
     }
 }
 

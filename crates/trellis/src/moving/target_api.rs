@@ -40,7 +40,7 @@ pub(super) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
         .split(',')
         .filter(|it| !it.is_empty())
         .map(|address| (address.to_owned(), false));
-    let mut why = format!("no HTTP API was found for {to}; specify it with --api");
+    let mut why = format!("no usable HTTP API was found for {to}; specify it with --api");
     for (address, is_trusted) in
         named.chain([to].into_iter().filter_map(|to| Some((beside(to)?, true))))
     {
