@@ -90,6 +90,7 @@ pub(crate) async fn serve<S: Talk>(
         outbox: &outbox,
         decoder: Decoder::new(shared.body_bytes_max),
         read_bytes: READ_BYTES_MIN,
+        allocated: 0,
         calls: Vec::new(),
         arriving: shared.arriving.reservation(),
         large_bodies: &shared.large,
@@ -170,6 +171,8 @@ struct Reader<'a, S> {
     decoder: Decoder,
     /// Bytes that the next read asks for.
     read_bytes: usize,
+    /// The size of the input buffer's allocation, including the part that has been decoded.
+    allocated: usize,
     /// Kept between rounds while the connection is busy.
     calls: Vec<Call>,
     /// The place in the budget of input that is not submitted yet.
@@ -216,6 +219,7 @@ impl<S: Talk> Reader<'_, S> {
             // A client that always has more to send must not monopolize its thread. Yielding between a read and its
             // submission would let every connection fill its buffer before the node has counted any of them.
             if std::mem::take(&mut self.must_yield) {
+                self.shrink();
                 yield_now().await;
             }
             match self.read().await {
@@ -345,8 +349,14 @@ impl<S: Talk> Reader<'_, S> {
                 self.shrink();
                 self.wait_for_room().await?;
             }
+            if wanted > READ_BYTES_MIN && self.arriving.budget().has_pending_evictions() {
+                let budget = Arc::clone(self.arriving.budget());
+                self.while_connected(budget.evictions_finished()).await?;
+                continue;
+            }
             let buffer = self.decoder.buffer_mut();
             buffer.reserve(wanted);
+            self.allocated = self.allocated.max(buffer.capacity());
             match self.socket.try_read_buf(buffer) {
                 Ok(count) => {
                     if count >= self.read_bytes {
@@ -419,11 +429,13 @@ impl<S: Talk> Reader<'_, S> {
         self.read_bytes = READ_BYTES_MIN;
     }
 
-    /// A few remaining bytes would keep the whole allocation of the last read.
+    /// Frees a mostly empty input buffer, because the budget counts only its contents. A body will fill its buffer.
     fn shrink(&mut self) {
+        let is_body = self.decoder.pending_body().is_some();
         let buffer = self.decoder.buffer_mut();
-        if buffer.len() <= INPUT_BYTES_FREE {
+        if buffer.len() <= INPUT_BYTES_FREE || !is_body && buffer.len() < self.allocated / 2 {
             *buffer = BytesMut::from(&buffer[..]);
+            self.allocated = buffer.capacity();
         }
         if self.calls.capacity() > 16 {
             self.calls = Vec::new();

@@ -31,6 +31,8 @@ pub(crate) struct MemoryBudget<D> {
     turn: tokio::sync::Mutex<()>,
     /// For the one whose turn it is.
     freed: Notify,
+    /// Wakes all who wait in [`Self::evictions_finished`].
+    eviction_finished: Notify,
 }
 
 #[derive(Debug)]
@@ -39,6 +41,9 @@ struct Book<D> {
     next: u64,
     /// By the moment they moved, the longest ago first.
     debts: BTreeMap<u64, Debt<D>>,
+    /// The bytes of evicted connections whose tasks have not ended yet, and their sum.
+    evicted: BTreeMap<u64, usize>,
+    evicted_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -72,6 +77,8 @@ impl<D: Evictable> MemoryBudget<D> {
             bytes: 0,
             next: 0,
             debts: BTreeMap::new(),
+            evicted: BTreeMap::new(),
+            evicted_bytes: 0,
         });
         Arc::new(Self {
             bytes_max,
@@ -79,6 +86,7 @@ impl<D: Evictable> MemoryBudget<D> {
             book,
             turn: tokio::sync::Mutex::new(()),
             freed: Notify::new(),
+            eviction_finished: Notify::new(),
         })
     }
 
@@ -91,6 +99,32 @@ impl<D: Evictable> MemoryBudget<D> {
     /// Whether connections should avoid growing their buffers.
     pub(crate) fn is_half_used(&self) -> bool {
         self.book.lock().bytes > self.bytes_max / 2
+    }
+
+    /// Whether evicted connections still hold much memory. Their tasks are scheduled after all that are ready to
+    /// run, and each of those could fill a buffer first.
+    pub(crate) fn has_pending_evictions(&self) -> bool {
+        self.book.lock().evicted_bytes > self.bytes_max / 4
+    }
+
+    /// Waits until [`Self::has_pending_evictions`] is false.
+    pub(crate) async fn evictions_finished(&self) {
+        loop {
+            let finished = self.eviction_finished.notified();
+            if !self.has_pending_evictions() {
+                return;
+            }
+            finished.await;
+        }
+    }
+
+    /// Removes an entry, and returns its bytes unless it was evicted.
+    fn remove(&self, book: &mut Book<D>, number: Option<u64>) -> usize {
+        if let Some(bytes) = number.and_then(|number| book.evicted.remove(&number)) {
+            book.evicted_bytes -= bytes;
+            self.eviction_finished.notify_waiters();
+        }
+        book.take(number)
     }
 
     /// A line for a new connection.
@@ -135,6 +169,8 @@ impl<D: Evictable> Book<D> {
     fn evict(&mut self, number: u64) {
         if let Some(debt) = self.debts.remove(&number) {
             self.bytes -= debt.bytes;
+            self.evicted.insert(number, debt.bytes);
+            self.evicted_bytes += debt.bytes;
             if let Some(evictable) = debt.evictable.upgrade() {
                 evictable.evict();
             }
@@ -166,7 +202,7 @@ impl<D: Evictable> Reservation<D> {
         let mut book = self.budget.book.lock();
         let kept = self.number.filter(|_| !moved);
         let since = kept.and_then(|number| Some(book.debts.get(&number)?.moved));
-        let before = book.take(self.number.take());
+        let before = self.budget.remove(&mut book, self.number.take());
         if bytes < before {
             self.budget.freed.notify_one();
         }
@@ -220,7 +256,7 @@ impl<D: Evictable> Reservation<D> {
             book.evict(number);
         }
         self.excused = false;
-        let before = book.take(self.number);
+        let before = self.budget.remove(&mut book, self.number);
         let number = book.next();
         self.number = Some(number);
         book.put(
@@ -239,7 +275,8 @@ impl<D: Evictable> Reservation<D> {
 impl<D: Evictable> Drop for Reservation<D> {
     fn drop(&mut self) {
         if self.number.is_some() {
-            self.budget.book.lock().take(self.number);
+            self.budget
+                .remove(&mut self.budget.book.lock(), self.number);
             self.budget.freed.notify_one();
         }
     }
@@ -293,6 +330,19 @@ mod tests {
 
         drop((bobs, anns));
         assert_eq!(budget.bytes(), 60, "who leaves owes nothing");
+    }
+
+    #[tokio::test]
+    async fn evicted_bytes_are_pending_until_their_reservation_is_dropped() {
+        let budget = MemoryBudget::new(100, STALL);
+        let client = Arc::new(Client::default());
+        let (mut old, mut new) = (budget.reservation(), budget.reservation());
+        old.set(60, false, &Arc::downgrade(&client));
+        assert!(!budget.has_pending_evictions());
+        new.set(60, false, &Arc::downgrade(&client));
+        assert!(budget.has_pending_evictions());
+        tokio::join!(budget.evictions_finished(), async { drop(old) });
+        assert!(!budget.has_pending_evictions());
     }
 
     #[test]
