@@ -63,14 +63,13 @@ impl Machine {
         }
     }
 
-    /// Changing the consumer may be the only way to drain a queue, so it may use the headroom. Beyond that, the queue
-    /// must be small compared with its backlog: thousands of queues with one message each would exhaust the memory.
+    /// Changing the consumer may be the only way to drain a queue, so small changes always work. A new consumer needs
+    /// headroom or a much larger backlog: thousands of queues with one message each would exhaust the memory.
     pub(super) fn may_grow_to_drain(&self, before: u64, after: u64, backlog: u64) -> bool {
         let more = after.saturating_sub(before);
+        let has_headroom = more <= NEW_CONSUMER_BYTES && self.has_bytes(more, Purpose::Delivery);
         let is_small = after.saturating_mul(4) <= backlog.saturating_mul(message_bytes());
-        backlog > 0
-            && more <= NEW_CONSUMER_BYTES
-            && (is_small || self.has_bytes(more, Purpose::Delivery))
+        backlog > 0 && (more <= SMALL_CHANGE_BYTES || has_headroom || is_small)
     }
 
     /// Whether the memory limit leaves room for a job of a plain tube.

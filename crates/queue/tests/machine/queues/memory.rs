@@ -37,6 +37,16 @@ fn document(version: u64, bytes: usize) -> Command {
     }))
 }
 
+fn consumer(queue: &str, bytes: usize) -> Command {
+    Command::SetQueue(Box::new(SetQueue {
+        tube: name(queue),
+        version: None,
+        policy: twice(),
+        salt: 0,
+        notes: vec![0; bytes].into(),
+    }))
+}
+
 #[test]
 fn level_2_keeps_counting_pieces() {
     let (mut story, ann) = small_cluster(2);
@@ -196,18 +206,23 @@ fn consumers_count_against_the_limit() {
     let (mut story, ann) = small_cluster(3);
     story.queue(ann, "other", twice());
     story.sends_all(ann, "other", vec![message("body")]);
-    let mut set_consumer = |tube: &str| {
-        let set = SetQueue {
-            tube: name(tube),
-            version: None,
-            policy: twice(),
-            salt: 0,
-            notes: vec![0; 100].into(),
-        };
-        story.told(ann, Command::SetQueue(Box::new(set)))
-    };
+    let mut set_consumer = |queue| story.told(ann, consumer(queue, 100));
     assert!(matches!(set_consumer("mail"), Told::Set { .. }));
     assert_eq!(set_consumer("other"), FULL, "its backlog is too small");
+}
+
+#[test]
+fn a_consumer_can_change_far_above_the_limit() {
+    let (mut story, ann) = small_cluster(2);
+    story.sends_all(ann, "mail", vec![message("body")]);
+    story.told(ann, consumer("mail", 100));
+    story.told(ann, document(0, 40_000));
+    story.set(Setting::FeatureLevel(3));
+    assert!(matches!(
+        story.told(ann, consumer("mail", 200)),
+        Told::Set { .. }
+    ));
+    assert_eq!(story.told(ann, consumer("mail", 2_000)), FULL);
 }
 
 #[test]
