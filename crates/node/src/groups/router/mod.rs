@@ -313,6 +313,8 @@ impl Router {
             }
         }
         self.slots.release_spare();
+        self.watched.release_spare();
+        self.legs.values_mut().for_each(VecDeque::release_spare);
         flushed
     }
 
