@@ -109,3 +109,63 @@ fn long_polls_beyond_the_connection_limit_are_refused_and_a_send_still_works() {
         .find_map(|line| line.strip_prefix("trellis_api_overloads_total{reason=\"connections\"} "));
     assert!(refused.is_some_and(|count| count != "0"), "{metrics}");
 }
+
+#[test]
+fn a_burst_of_pipelined_commands_leaves_no_memory_behind() {
+    const COMMANDS: usize = 2_000;
+    let cluster = small_node(MEMORY_MIB);
+    let burst = || {
+        let mut stream = TcpStream::connect(cluster.address(0)).expect("it listens");
+        let commands = "use a\r\n".repeat(COMMANDS);
+        stream.write_all(commands.as_bytes()).expect("written");
+        let replies = BufReader::new(&stream).lines().take(COMMANDS);
+        let replies = replies.map(|reply| reply.expect("a reply"));
+        assert_eq!(replies.filter(|it| it == "USING a").count(), COMMANDS);
+        stream
+    };
+    let _first = burst();
+    let before = peak_mib(&cluster);
+    let _idle: Vec<_> = (0..300).map(|_| burst()).collect();
+    let growth = peak_mib(&cluster).saturating_sub(before);
+    assert!(growth < 24, "{growth} MiB");
+}
+
+#[test]
+fn a_preview_refuses_the_consumer_that_does_not_fit() {
+    let cluster = small_node(128);
+    let client = user(&cluster, 0);
+    let queues: Vec<_> = (0..8).map(|n| format!("/queues/q{n}")).collect();
+    for queue in &queues {
+        client.does("PUT", queue, json!({}));
+    }
+    let schedule = json!({"cron": "@yearly", "queue": "quiet", "body": "x".repeat(36_000)});
+    let refusal = (0..1_000)
+        .map(|n| client.ask("PUT", &format!("/schedules/s{n}"), &schedule))
+        .find(|(status, _)| *status >= 300);
+    assert_eq!(refusal.expect("a refusal").1["code"], "memory_full");
+
+    let consumer = json!({"kind": "function"});
+    let mut codes = Vec::new();
+    for queue in &queues {
+        let change = json!({"consumer": consumer});
+        let (_, preview) = client.ask("POST", &format!("{queue}/preview"), &change);
+        let (_, real) = client.ask("PUT", &format!("{queue}/consumer"), &consumer);
+        assert_eq!(preview["code"], real["code"], "{queue}");
+        codes.push(real["code"].clone());
+    }
+    assert_eq!(codes.last(), Some(&json!("memory_full")));
+}
+
+#[test]
+fn oversized_headers_are_refused_and_counted() {
+    let cluster = small_node(MEMORY_MIB);
+    let stream = post(&cluster, &format!("/queues?{}", "x".repeat(40_000)), "");
+    let status = status_line(&stream);
+    assert!(status.contains("431"), "{status}");
+    drop(stream);
+    wait_for("the count", || {
+        let metrics = get(cluster.admin_address(0), "/metrics").expect("metrics");
+        let line = "trellis_api_overloads_total{reason=\"headers\"} 1";
+        metrics.contains(line).then_some(()).ok_or(metrics)
+    });
+}

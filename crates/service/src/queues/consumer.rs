@@ -36,9 +36,7 @@ pub(crate) async fn put(
     let Request {
         path: queue, body, ..
     } = request;
-    let (given, headers) = validate(cx.local, &queue, &body).await?;
-    let (concurrency, grace) = (body.concurrency, body.outage_grace_s);
-    let url = body.url.unwrap_or_default();
+    let valid = validate(cx.local, &queue, &body).await?;
     if body.kind == ConsumerKind::Url {
         check_exists(cx.local, &queue).await?;
         cx.local.push()?.begin().await.map_err(command_problem)?;
@@ -46,39 +44,52 @@ pub(crate) async fn put(
     let fresh = new_secret(cx, "consumer", &queue)?;
     let mut generated = None;
     let response = change(cx.local, &queue, |notes, policy| {
-        if body.kind != ConsumerKind::Url {
-            remove_consumer(notes, policy);
-        }
-        policy.concurrency = concurrency.or(policy.concurrency);
-        generated = match body.kind {
-            ConsumerKind::Url => set_receiver(notes, policy, &url, given.as_ref(), &fresh),
-            ConsumerKind::Pull => None,
-            ConsumerKind::Function => {
-                notes.consumer = Some(StoredConsumer::new(Kind::Function));
-                None
-            }
-        };
-        if let Some(consumer) = notes.consumer.as_mut().filter(|it| it.kind == Kind::Url) {
-            consumer.outage_grace_s = grace.or(consumer.outage_grace_s);
-            consumer.added_concurrency &= concurrency.is_none();
-            if let Some(headers) = &headers {
-                consumer.headers = headers.clone();
-            }
-            if let Some(prefix) = &body.id_prefix {
-                consumer.id_prefix.clone_from(prefix);
-            }
-            // Setting the same URL again closes the circuit breaker.
-            consumer.version = rand::random();
-        }
+        generated = set_consumer(notes, policy, &body, &valid, &fresh);
         Ok(())
     });
     let response = response.await?;
-    let receiver = url_origin(&url);
+    let receiver = url_origin(body.url.as_deref().unwrap_or_default());
     tracing::info!(%queue, kind = ?body.kind, receiver, by = ?cx.caller, "queue consumer changed");
     Ok(Consumer {
         secret: generated,
         ..response
     })
+}
+
+/// Applies a request with the secret and headers that [`validate`] returned. Returns a generated secret.
+pub(super) fn set_consumer(
+    notes: &mut Notes,
+    policy: &mut Policy,
+    body: &NewConsumer,
+    (given, headers): &(Option<Secret>, Option<Headers>),
+    fresh: &Secret,
+) -> Option<String> {
+    if body.kind != ConsumerKind::Url {
+        remove_consumer(notes, policy);
+    }
+    policy.concurrency = body.concurrency.or(policy.concurrency);
+    let url = body.url.as_deref().unwrap_or_default();
+    let generated = match body.kind {
+        ConsumerKind::Url => set_receiver(notes, policy, url, given.as_ref(), fresh),
+        ConsumerKind::Pull => None,
+        ConsumerKind::Function => {
+            notes.consumer = Some(StoredConsumer::new(Kind::Function));
+            None
+        }
+    };
+    if let Some(consumer) = notes.consumer.as_mut().filter(|it| it.kind == Kind::Url) {
+        consumer.outage_grace_s = body.outage_grace_s.or(consumer.outage_grace_s);
+        consumer.added_concurrency &= body.concurrency.is_none();
+        if let Some(headers) = headers {
+            consumer.headers = headers.clone();
+        }
+        if let Some(prefix) = &body.id_prefix {
+            consumer.id_prefix.clone_from(prefix);
+        }
+        // Setting the same URL again closes the circuit breaker.
+        consumer.version = rand::random();
+    }
+    generated
 }
 
 pub(crate) async fn delete(
@@ -273,10 +284,10 @@ pub(crate) async fn mark_schedule_queue(
         notes.of_schedule = true;
         Ok(())
     });
+    // The mark only serves cleanup, so it must not keep a full cluster from deleting the schedule.
+    let ignored = [Code::QueueNotFound, Code::QueueClosed, Code::MemoryFull];
     match marked.await {
-        Err(problem) if !matches!(problem.code(), Code::QueueNotFound | Code::QueueClosed) => {
-            Err(problem)
-        }
+        Err(problem) if !ignored.contains(&problem.code()) => Err(problem),
         _ => Ok(()),
     }
 }

@@ -4,7 +4,7 @@
 //! the change.
 
 use trellis_api::{Problem, Request, queues::Preview, routes};
-use trellis_push::Notes;
+use trellis_push::{Notes, Secret};
 use trellis_queue::managed::{Policy, SetQueue};
 use trellis_types::Seconds;
 
@@ -29,7 +29,7 @@ pub(crate) async fn preview(
     let before = before.unwrap_or_default();
     let policy = change.settings.apply(&before)?;
     check_dead_letter_queue(cx.local, cx.caller, &name, managed.as_ref(), &policy)?;
-    let set = SetQueue {
+    let mut set = SetQueue {
         tube: name.clone(),
         version: None,
         // The caller may be about to create the dead-letter queue.
@@ -47,11 +47,16 @@ pub(crate) async fn preview(
         .read_local(|replica| replica.machine.check_set_queue(&set))??;
     let mut same_headers = false;
     if let Some(consumer) = &change.consumer {
-        let (_, headers) = consumer::validate(cx.local, &name, consumer).await?;
-        let current = managed
-            .as_ref()
-            .and_then(|it| Notes::read(&it.notes).consumer);
-        same_headers = current.is_some_and(|it| Some(it.headers) == headers);
+        let valid = consumer::validate(cx.local, &name, consumer).await?;
+        let mut notes = Notes::read(&set.notes);
+        let current = notes.consumer.as_ref();
+        same_headers = current.is_some_and(|it| Some(&it.headers) == valid.1.as_ref());
+        // The consumer needs memory of its own.
+        let secret = Secret::random();
+        consumer::set_consumer(&mut notes, &mut set.policy, consumer, &valid, &secret);
+        set.notes = notes.to_bytes().into();
+        cx.local
+            .read_local(|replica| replica.machine.check_set_queue(&set))??;
     }
     let is_shorter = |new: &Seconds| before.retention.is_none_or(|old| new.0 < old.0);
     let Some(retention) = policy.retention.filter(is_shorter) else {
