@@ -355,7 +355,11 @@ impl<S: Talk> Reader<'_, S> {
                 continue;
             }
             let buffer = self.decoder.buffer_mut();
-            buffer.reserve(wanted);
+            // Making room for more than the rest of a long body would double its buffer.
+            let spare = buffer.capacity() - buffer.len();
+            if buffer.len() <= INPUT_BYTES_FREE || missing.is_none_or(|left| left > spare) {
+                buffer.reserve(wanted);
+            }
             self.allocated = self.allocated.max(buffer.capacity());
             match self.socket.try_read_buf(buffer) {
                 Ok(count) => {

@@ -291,15 +291,15 @@ fn door_settings(settings: &Settings) -> DoorSettings {
             probes,
             user_timeout: settings.user_timeout,
         },
-        owed_bytes_max: buffer(16, limits::OWED_BYTES_MAX),
-        arriving_bytes_max: buffer(16, limits::ARRIVING_BYTES_MAX),
+        owed_bytes_max: buffer(32, limits::OWED_BYTES_MAX),
+        arriving_bytes_max: buffer(32, limits::ARRIVING_BYTES_MAX),
         pipelined_commands_max: crate::memory::share(
             settings.memory_bytes_max,
             32 * 1024,
             usize::MAX,
         ),
         watches_max: crate::memory::share(settings.memory_bytes_max, 8 * 1024, usize::MAX),
-        large_bodies_bytes_max: buffer(32, limits::LARGE_BODIES_BYTES_MAX),
+        large_bodies_bytes_max: buffer(64, limits::LARGE_BODIES_BYTES_MAX),
         ..DoorSettings::on(listen.collect())
     }
 }
