@@ -159,7 +159,9 @@ fn a_preview_refuses_the_consumer_that_does_not_fit() {
 #[test]
 fn oversized_headers_are_refused_and_counted() {
     let cluster = small_node(MEMORY_MIB);
-    let stream = post(&cluster, &format!("/queues?{}", "x".repeat(40_000)), "");
+    let mut stream = TcpStream::connect(cluster.api_address(0)).expect("it listens");
+    let head = format!("GET /v1/queues HTTP/1.1\r\nCookie: {}", "x".repeat(65_536));
+    stream.write_all(head.as_bytes()).expect("written");
     let status = status_line(&stream);
     assert!(status.contains("431"), "{status}");
     drop(stream);
