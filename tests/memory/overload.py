@@ -222,6 +222,6 @@ def deliveries(cluster: Cluster, crowd: Crowd) -> None:
 CASES = [
     *(pulls, stalled_pulls, long_polls, settles, lists, exports, searches, selections, stats, metrics, backups),
     *(unfinished_headers, unfinished_bodies, worker_frames, stalled_workers, idle_workers, adf_pulls),
-    *(beanstalk_idle, beanstalk_stalled, beanstalk_watches, adf_http_pulls),
-    *(deliveries, adf_frames, beanstalk_puts, imports, sends),
+    *(beanstalk_idle, beanstalk_stalled, beanstalk_watches),
+    *(deliveries, adf_frames, adf_http_pulls, beanstalk_puts, imports, sends),
 ]
