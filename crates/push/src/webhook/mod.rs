@@ -12,6 +12,7 @@ mod headers;
 mod queue_worker;
 mod redact;
 mod secret;
+mod stall;
 mod url_policy;
 
 pub(crate) use config::Endpoint;

@@ -21,6 +21,7 @@ use super::{
     delivery::{DeliveryOutcome, WebhookRequest},
     dispatcher::Shared,
     redact,
+    stall::detect_stall,
 };
 use crate::notes::stop_consumer;
 
@@ -38,8 +39,6 @@ const IDLE_WORKERS_MAX: usize = 256;
 const EXAMINED_MAX: usize = 5_000;
 /// The interval between checks whether the limits of a queue allow another trial.
 const LIMIT_POLL: Duration = Duration::from_millis(20);
-/// A timeout that is noticed this late shows that this node was stalled.
-const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 
 type ConfigUpdates = watch::Receiver<Option<Arc<WebhookConfig>>>;
 
@@ -293,11 +292,11 @@ impl QueueWorker {
             timeout,
             now: self.shared.core.wall_ms() / 1_000,
         };
-        let outcome = self.shared.sender.send(webhook).await;
+        let (outcome, was_stalled) = detect_stall(self.shared.sender.send(webhook)).await;
         drop(memory);
         self.shared.metrics.delivered(&outcome, started.elapsed());
         let end = match outcome {
-            DeliveryOutcome::Failed { .. } if started.elapsed() > timeout + STALL_THRESHOLD => {
+            DeliveryOutcome::Failed { .. } if was_stalled && started.elapsed() >= timeout => {
                 release(Duration::ZERO, Order::Own)
             }
             outcome => {
