@@ -1,8 +1,9 @@
-use std::{net::TcpStream, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use rand::{Rng, rngs::StdRng};
 use trellis_checker::history::NodeEvent;
+use trellis_testkit::admin::ask;
 
 use super::{Broken, Nemesis};
 use crate::arena::{Arena, name, wait};
@@ -75,7 +76,8 @@ impl Nemesis for SyncHangs {
         // the kernel has its answer, but nobody hears of it any more.
         wait(Duration::from_secs(30), "it gives up by itself", || {
             let admin = arena.node(node).launch.admin;
-            match TcpStream::connect_timeout(&admin, Duration::from_secs(1)) {
+            // The kernel still accepts connections for it.
+            match ask(admin, "GET", "/livez", "", Duration::from_secs(2)) {
                 Ok(_) => bail!("{} still answers", name(node)),
                 Err(_) => Ok(()),
             }
