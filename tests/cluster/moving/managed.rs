@@ -14,7 +14,7 @@ fn a_target_without_an_api_gets_the_jobs_and_the_loss_is_reported() {
         .to_string();
     for (target, cause) in [
         (beanstalkd(&[]), "is a beanstalkd"),
-        (node(), "no HTTP API"),
+        (node(), "no usable HTTP API"),
     ] {
         let to = target.address().to_string();
         let moved = imported(&["--backup", &backup, "--tube", "ledger", "--to", &to]);
