@@ -247,6 +247,8 @@ fn one_survivor_goes_on_with_all_that_it_has_and_the_old_ones_stop() {
     let jobs = put_some(&nodes);
     let survivor = 2;
     let folder = path(&nodes, survivor);
+    // The other two are a majority, so the survivor may lag until it has served a read.
+    assert_eq!(states(&nodes, survivor), ["13", "1", "5", "1"]);
     nodes.kill(survivor);
     // What it does not hear of is what may be lost.
     let mut unheard = client(&nodes, 0, "unheard");

@@ -171,6 +171,8 @@ pub(super) async fn run(
         node = boot_in(environment, parts) => node.map_err(refused)?,
         () = told_to_stop(&mut signals) => return Ok(()),
     };
+    // A single node can serve at once, and must not report readiness before the client port is open.
+    node.listens(false);
     node.core().metrics().register(&mut metrics);
     let sent = PushMetrics::default();
     sent.register(&mut metrics);
