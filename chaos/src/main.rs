@@ -47,7 +47,7 @@ enum What {
         #[arg(long, default_value_t = 500.0)]
         rate: f64,
         /// The workload's profile.
-        #[arg(long, default_value = "busy")]
+        #[arg(long, default_value = "crowded")]
         profile: String,
         /// A file to which each story adds a line.
         #[arg(long)]

@@ -39,10 +39,10 @@ pub struct BadProfile {
 
 impl Profile {
     /// All there are.
-    pub const NAMES: [&'static str; 4] = ["mixed", "busy", "timers", "bodies"];
+    pub const NAMES: [&'static str; 5] = ["mixed", "busy", "crowded", "timers", "bodies"];
 
-    /// A profile by its name: `mixed` is a little of everything, `busy` leaves out rests, `timers`
-    /// is about delays, TTRs and pauses, `bodies` about size.
+    /// A profile by its name: `mixed` is a little of everything, `busy` leaves out rests, `crowded` is `busy` with more
+    /// clients, `timers` is about delays, TTRs and pauses, `bodies` about size.
     ///
     /// # Errors
     ///
@@ -68,6 +68,14 @@ impl Profile {
                 tubes: 8,
                 rest_ms: 8,
                 ..mixed
+            }),
+            // Each client waits for its reply. While a node is frozen, a third of them wait for that node, and the
+            // others wait a second for each `stats-tube`; enough must remain to keep the cluster under load.
+            "crowded" => Ok(Self {
+                name: name.to_owned(),
+                clients: 42,
+                tubes: 14,
+                ..Self::named("busy")?
             }),
             "timers" => Ok(Self {
                 ttr_seconds: (1, 2),
