@@ -126,6 +126,59 @@ fn puts_are_refused_before_small_disks_are_full() {
     start_again_and_empty(&mut machines, &jobs);
 }
 
+/// Its disk has no room for a snapshot next to its state, so the leader must keep the entries that it lacks.
+#[test]
+fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
+    if !is_possible() {
+        return;
+    }
+    let binary = trellis_binary().expect("the binary was built");
+    let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
+    let mut jobs = Vec::new();
+    while jobs.len() * 16 * 1024 < 136 * MIB {
+        let taken = put(&machines, 0, 16 * 1024).expect("puts");
+        assert!(!taken.is_empty(), "only {} jobs fit", jobs.len());
+        jobs.extend(taken);
+    }
+    let leader = machines.nodes.leader();
+    let away = (leader + 1) % 3;
+    // A node responds after it has applied the command, and so everything before it.
+    delete(&machines, away, &jobs[..1]);
+    machines.nodes.kill(away);
+    delete(&machines, leader, &jobs[1..2]);
+    let status = |field: &str| machines.nodes.status(leader)[field].as_u64().unwrap_or(0);
+    let lacks = status("applied");
+    wait_for("leader that has given up on the node", || {
+        let log = machines.nodes.log(leader);
+        log.contains("unreachable for longer than node_lease_ms")
+            .then_some(())
+            .ok_or(log)
+    });
+
+    // A shortage makes the leader take snapshots and purge its log. It purges behind one before it takes the next.
+    let disk = machines.nodes.data_dir(leader);
+    let mut fillers = Vec::new();
+    let mut covered = lacks - 1;
+    for job in &jobs[2..4] {
+        wait_for("newer snapshot", || {
+            let space = rustix::fs::statvfs(&disk).expect("a disk");
+            let excess = ((space.f_bavail * space.f_frsize) as usize).saturating_sub(22 * MIB);
+            let filler = disk.join(format!("filler-{}", fillers.len()));
+            fs::write(&filler, vec![1; excess]).expect("room for it");
+            fillers.push(filler);
+            let snapshot = status("snapshot");
+            (snapshot > covered).then_some(()).ok_or(snapshot)
+        });
+        covered = status("applied");
+        delete(&machines, leader, &[*job]);
+    }
+    for filler in fillers {
+        fs::remove_file(filler).expect("ours");
+    }
+    machines.nodes.run(away);
+    machines.nodes.wait_until_all_serve();
+}
+
 #[test]
 fn puts_are_refused_before_a_small_memory_is_full() {
     if !is_possible() {

@@ -405,18 +405,18 @@ impl Keeper {
         // The leader knows what each has; others know it from the leader's table. One that takes nothing
         // in for want of disk gets the state when it has room for that.
         let living = |id: &&NodeId| {
-            **id != state.id()
-                && state.table.is_heard_within(**id, REPORT_COUNTS_FOR)
+            state.table.is_heard_within(**id, REPORT_COUNTS_FOR)
                 && self
                     .shortages
                     .get(*id)
                     .is_none_or(|it| crate::since(it.since) < RECLAIM_GRACE)
         };
-        let matched = membership.members.keys().filter(living).map(|id| {
+        let others = || membership.members.keys().filter(|id| **id != state.id());
+        let matched = |id: &NodeId| {
             let peer = metrics.peers.iter().find(|peer| peer.node == *id);
             let matched = peer.and_then(|peer| peer.matched);
             matched.unwrap_or_else(|| state.table.known(*id).flushed)
-        });
+        };
         let snapshot = metrics.snapshot.map(|position| position.index);
         // Openraft sends a snapshot to whoever lacks what is purged.
         let purged = metrics.purged.unwrap_or_default();
@@ -426,7 +426,8 @@ impl Keeper {
         });
         let is_one_left_out = !self.disks.refuse() && !self.disks.short().is_empty();
         let own = state.table.get(state.id());
-        let volume = own.map_or(0, |(seen, _)| seen.disk.total);
+        let disk = own.map(|(seen, _)| seen.disk).unwrap_or_default();
+        let volume = disk.total;
         let jobs = consensus.with_machine(|machine| {
             let server = machine.server();
             let jobs = server.ready + server.reserved + server.delayed + server.buried;
@@ -439,8 +440,10 @@ impl Keeper {
             state: state.disk.state_bytes(),
             applied: metrics.applied.unwrap_or_default(),
             snapshot: snapshot.unwrap_or_default(),
-            matched: matched.min(),
+            matched: others().filter(living).map(matched).min(),
+            matched_by_all: others().map(matched).min(),
             volume,
+            free: disk.free,
             short_of_disk: *short,
             jobs,
             feeds_laggard: state.leads().is_some() && (needs_snapshot || is_one_left_out),
