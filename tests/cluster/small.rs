@@ -136,9 +136,13 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
     let mut jobs = Vec::new();
     while jobs.len() * 16 * 1024 < 136 * MIB {
-        let taken = put(&machines, 0, 16 * 1024).expect("puts");
-        assert!(!taken.is_empty(), "only {} jobs fit", jobs.len());
-        jobs.extend(taken);
+        // Puts are refused while the log takes the room, until the next snapshot.
+        jobs.extend(wait_for("room for more jobs", || {
+            match put(&machines, 0, 16 * 1024) {
+                Ok(taken) if !taken.is_empty() => Ok(taken),
+                refused => Err(refused),
+            }
+        }));
     }
     let leader = machines.nodes.leader();
     let away = (leader + 1) % 3;
@@ -146,10 +150,15 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     delete(&machines, away, &jobs[..1]);
     machines.nodes.kill(away);
     delete(&machines, leader, &jobs[1..2]);
-    let status = |field: &str| machines.nodes.status(leader)[field].as_u64().unwrap_or(0);
+    let status = |field: &str| {
+        wait_for("status", || {
+            let status = machines.nodes.status(leader);
+            status[field].as_u64().ok_or(status)
+        })
+    };
     let lacks = status("applied");
     wait_for("leader that has given up on the node", || {
-        let log = machines.nodes.log(leader);
+        let log = [0, 1, 2].map(|node| machines.nodes.log(node)).concat();
         log.contains("unreachable for longer than node_lease_ms")
             .then_some(())
             .ok_or(log)

@@ -49,17 +49,13 @@ pub(crate) struct LogView {
     pub(crate) applied: u64,
     /// The last index of the newest durable snapshot; 0 if there is none.
     pub(crate) snapshot: u64,
-    /// The last index that live members all have; `None` if there are no others.
+    /// The last index on all members for which the log is kept; `None` if there are none.
     pub(crate) matched: Option<u64>,
-    /// Like [`LogView::matched`], including members that are unreachable or left out.
-    pub(crate) matched_by_all: Option<u64>,
     /// The greatest index behind which [`LogView::kept`] bytes are left; `None` if the log has no more
     /// than that.
     pub(crate) keeping: Option<u64>,
     /// Bytes of the volume; 0 if unknown.
     pub(crate) volume: u64,
-    /// Free bytes on the volume; 0 if unknown.
-    pub(crate) free: u64,
     /// Whether the disk is below its mark: then the size of the log does not matter.
     pub(crate) short_of_disk: bool,
     /// About how many bytes of jobs there are.
@@ -76,12 +72,6 @@ impl LogView {
             0 => u64::MAX,
             volume => volume / LOG_SHARE,
         }
-    }
-
-    /// Whether a member with a disk like this one may be unable to store a snapshot next to its state. Such a member
-    /// can only catch up from the log, so even a restart must not cost it the entries that it lacks.
-    fn snapshot_may_not_fit(&self) -> bool {
-        self.free / 2 < self.state
     }
 
     /// Bytes of log that are kept for live members that lack them.
@@ -151,11 +141,7 @@ impl SnapshotPolicy {
 
     /// Up to which index the log may be purged now, if further than before.
     pub(crate) fn purge_to(&mut self, view: &LogView) -> Option<u64> {
-        let matched = match view.snapshot_may_not_fit() {
-            true => view.matched_by_all,
-            false => view.matched,
-        };
-        let kept = match matched {
+        let kept = match view.matched {
             // What is behind the kept bytes goes, whoever lacks it.
             Some(matched) => matched.max(view.keeping.unwrap_or(0)),
             None => u64::MAX,
@@ -348,22 +334,5 @@ mod tests {
             ..at(2, 900)
         };
         assert_eq!(policy.purge_to(&view), Some(890));
-    }
-
-    #[test]
-    fn the_log_is_kept_for_an_absent_member_if_a_snapshot_may_not_fit() {
-        let purge_to = |free: u64, absent| {
-            SnapshotPolicy::default().purge_to(&LogView {
-                snapshot: 890,
-                matched: Some(900),
-                matched_by_all: Some(absent),
-                state: 1_000 * MIB,
-                free: free * MIB,
-                ..at(2, 900)
-            })
-        };
-        assert_eq!(purge_to(2_000, 800), Some(890), "a snapshot fits");
-        assert_eq!(purge_to(1_999, 800), Some(800));
-        assert_eq!(purge_to(1_999, 0), Some(644), "the bound still applies");
     }
 }

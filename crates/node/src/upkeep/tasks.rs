@@ -404,19 +404,27 @@ impl Keeper {
         let membership = consensus.membership();
         // The leader knows what each has; others know it from the leader's table. One that takes nothing
         // in for want of disk gets the state when it has room for that.
-        let living = |id: &&NodeId| {
-            state.table.is_heard_within(**id, REPORT_COUNTS_FOR)
+        let living = |id: NodeId| {
+            state.table.is_heard_within(id, REPORT_COUNTS_FOR)
                 && self
                     .shortages
-                    .get(*id)
+                    .get(&id)
                     .is_none_or(|it| crate::since(it.since) < RECLAIM_GRACE)
         };
-        let others = || membership.members.keys().filter(|id| **id != state.id());
-        let matched = |id: &NodeId| {
+        // A member that may have no room for a snapshot next to its state can only catch up from the log, so the log is
+        // kept while it restarts. One that has not reported yet is assumed to have a disk like this node's.
+        let state_bytes = state.disk.state_bytes();
+        let disk = |id| state.table.get(id).and_then(|(seen, _)| seen.disk.known());
+        let depends_on_log = |id: NodeId| {
+            let space = disk(id).or_else(|| disk(state.id())).unwrap_or_default();
+            space.free / 2 < state_bytes && !self.disks.leaves_out(id)
+        };
+        let kept_for = |id: &&NodeId| **id != state.id() && (living(**id) || depends_on_log(**id));
+        let matched = membership.members.keys().filter(kept_for).map(|id| {
             let peer = metrics.peers.iter().find(|peer| peer.node == *id);
             let matched = peer.and_then(|peer| peer.matched);
             matched.unwrap_or_else(|| state.table.known(*id).flushed)
-        };
+        });
         let snapshot = metrics.snapshot.map(|position| position.index);
         // Openraft sends a snapshot to whoever lacks what is purged.
         let purged = metrics.purged.unwrap_or_default();
@@ -426,8 +434,7 @@ impl Keeper {
         });
         let is_one_left_out = !self.disks.refuse() && !self.disks.short().is_empty();
         let own = state.table.get(state.id());
-        let disk = own.map(|(seen, _)| seen.disk).unwrap_or_default();
-        let volume = disk.total;
+        let volume = own.map_or(0, |(seen, _)| seen.disk.total);
         let jobs = consensus.with_machine(|machine| {
             let server = machine.server();
             let jobs = server.ready + server.reserved + server.delayed + server.buried;
@@ -437,13 +444,11 @@ impl Keeper {
             now: crate::since(state.started),
             grown: state.disk.log_bytes_after(snapshot),
             keeping: state.disk.log_index_keeping(LogView::kept(volume, *short)),
-            state: state.disk.state_bytes(),
+            state: state_bytes,
             applied: metrics.applied.unwrap_or_default(),
             snapshot: snapshot.unwrap_or_default(),
-            matched: others().filter(living).map(matched).min(),
-            matched_by_all: others().map(matched).min(),
+            matched: matched.min(),
             volume,
-            free: disk.free,
             short_of_disk: *short,
             jobs,
             feeds_laggard: state.leads().is_some() && (needs_snapshot || is_one_left_out),
