@@ -31,7 +31,7 @@ Develop
   check            Check formatting, conventions and clippy, and run the next three targets
   check-deploy     Check the files in deploy/
   check-dashboard  Type-check and lint the dashboard
-  check-scripts    Lint the GitHub workflows, the installation and packaging scripts, and tests/memory
+  check-scripts    Lint the GitHub workflows, the installation and packaging scripts, and Python checks
   fmt              Format the Rust code
   deny             Check the licenses and advisories of dependencies (needs cargo-deny)
   kustomize        Regenerate deploy/kustomize from the chart
@@ -124,8 +124,9 @@ check-scripts:
 	@. tests/scripts/cache.sh; actionlint
 	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh
 	@sh tests/scripts/install.sh python
-	@. tests/scripts/cache.sh; cd tests/memory && for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
-		"$$BUILD_CACHE/deploy/bin/python" -m $$words || exit 1; done
+	@. tests/scripts/cache.sh; for directory in tests/memory tests/openapi; do \
+		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
+		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done
 
 reference:
 	@sh tests/scripts/install.sh build
