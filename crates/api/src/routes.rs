@@ -8,6 +8,7 @@ use utoipa::OpenApi;
 
 use crate::{
     bulk::{Action, NewSelection, Progress, Selection},
+    causes::{CauseQuery, Causes},
     cluster::{Cluster, Outgoing},
     consumer::{Consumer, NewConsumer, Rotation},
     delivery::{Pull, PulledMessages, Settle, Settled},
@@ -263,6 +264,15 @@ routes! {
         get "/v1/queues/{queue}/dead-letters", Read on Queue at QueueOwner;
         list_dead_letters(tag = "messages", params(QueuePath, MessageParams, BodyFormat))
         200 (body = Messages)
+    }
+
+    /// Count messages by cause
+    ///
+    /// Groups the dead letters of a queue, or its messages in another state, by their last error.
+    ListCauses(TubeName, CauseQuery, ()) -> Causes {
+        get "/v1/queues/{queue}/causes", Read on Queue at QueueOwner;
+        list_causes(tag = "messages", params(QueuePath, CauseQuery))
+        200 (body = Causes)
     }
 
     /// Select messages

@@ -50,6 +50,8 @@ pub(crate) struct QueueWorker {
     pub(crate) endpoint: Endpoint,
     /// The latest error since the last success.
     pub(crate) last_error: Mutex<Option<String>>,
+    /// The queue's count of finished messages at the latest failure.
+    pub(crate) done_at_failure: Mutex<u64>,
     /// Ends a pause when the breaker closes.
     recovered: Notify,
     /// One permit reserved for this queue, so that slow receivers of other queues cannot starve it.
@@ -73,6 +75,7 @@ impl QueueWorker {
             breaker: Mutex::default(),
             endpoint,
             last_error: Mutex::default(),
+            done_at_failure: Mutex::default(),
             recovered: Notify::new(),
             reserved: Arc::new(Semaphore::new(1)),
             next_permit: Mutex::default(),
@@ -340,6 +343,7 @@ impl QueueWorker {
         else {
             return release(Duration::ZERO, Order::Own);
         };
+        *self.done_at_failure.lock() = done;
         match outcome {
             DeliveryOutcome::Done => End::Done,
             DeliveryOutcome::Rejected { error } => {
