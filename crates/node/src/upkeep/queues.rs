@@ -86,6 +86,9 @@ impl QueuePage {
     }
 }
 
+/// Removes unwanted tubes from a part of the list.
+type Narrow<'a> = &'a dyn Fn(&mut Vec<QueueSummary>);
+
 /// Which tubes are wanted.
 #[derive(Clone, Copy)]
 pub struct QueueFilter<'a> {
@@ -95,8 +98,8 @@ pub struct QueueFilter<'a> {
     pub after: &'a str,
     /// Which may be seen; `None` is all. Others are not even counted.
     pub seen: Option<&'a dyn Fn(&str) -> bool>,
-    /// Removes unwanted tubes from a part of the list. The state is not locked meanwhile.
-    pub narrow: Option<&'a dyn Fn(&mut Vec<QueueSummary>)>,
+    /// Called while the state is not locked.
+    pub narrow: Option<Narrow<'a>>,
 }
 
 impl QueueFilter<'_> {
