@@ -25,6 +25,7 @@ pub mod settings;
 pub mod stats;
 pub mod status;
 pub mod tokens;
+pub mod trace;
 pub mod worker;
 
 pub use error::{Code, Problem};

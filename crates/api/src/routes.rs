@@ -216,7 +216,7 @@ routes! {
     /// Send messages
     ///
     /// Each message of a batch is accepted or refused individually, so check each `status`. A batch has up to 100 messages
-    /// and 256 KiB of bodies.
+    /// and 256 KiB of bodies. A W3C `traceparent` header becomes a label of each message.
     SendMessages(TubeName, (), NewMessages) -> SentMessages {
         post "/v1/queues/{queue}/messages", Produce on Queue at QueueOwner;
         send_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = NewMessages)

@@ -1,5 +1,5 @@
-//! The questions of an on-call engineer: why a queue is not moving, what its dead letters have in common, and who
-//! changed it.
+//! The questions of an on-call engineer: why a queue is not moving, what its dead letters have in common, where a
+//! message came from, and who changed the queue.
 
 use serde_json::{Value, json};
 use trellis_testkit::admin::get;
@@ -339,6 +339,74 @@ fn alert_metrics_cover_all_queues_and_the_backup_time_survives_a_restart() {
         &format!("backup_timestamp_seconds {}", time.trim()),
         "dead_letters 3",
     ]);
+}
+
+#[test]
+fn a_traceparent_reaches_every_kind_of_consumer() {
+    const TRACE: &str = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
+    let shell = Shell::of(&binary(), 2);
+    shell.ok("tubes place * --group 1");
+    let receiver = Receiver::start(|_| Reaction::Answer(200, ""));
+    let send = |queue: &str, trace: &str, body: Value| {
+        let path = format!("/queues/{queue}/messages");
+        let (status, sent) = shell
+            .api()
+            .ask_with("POST", &path, &[("traceparent", trace)], &body);
+        assert_eq!((status, &sent["refused"]), (200, &json!(0)), "{sent}");
+    };
+    for queue in ["pulled", "hook", "script"] {
+        shell.ok(&format!("queues create {queue}"));
+        send(
+            queue,
+            TRACE,
+            json!({"body": 1, "labels": {"a": "1", "z": "2"}}),
+        );
+    }
+
+    let own = json!({"traceparent": "not\r\nvalid"});
+    let full: Value = (0..8).map(|number| (number.to_string(), "x")).collect();
+    send(
+        "pulled",
+        TRACE,
+        json!({"messages": [{"body": 2, "labels": own}, {"body": 3, "labels": full}]}),
+    );
+    send(
+        "pulled",
+        "invalid",
+        json!({"body": 4, "labels": {"a": "1"}}),
+    );
+    let pulled = shell.ok("queues pull pulled --max 4 --json").json();
+    let labels = pulled["messages"]
+        .as_array()
+        .expect("messages")
+        .iter()
+        .map(|it| it["labels"].clone());
+    assert_eq!(
+        labels.collect::<Value>(),
+        json!([{"a": "1", "traceparent": TRACE, "z": "2"}, own, full, {"a": "1"}])
+    );
+
+    send("hook", TRACE, json!({"body": 2, "labels": own}));
+    shell.ok(&format!(
+        "webhooks set hook --url {} --concurrency 1",
+        receiver.url()
+    ));
+    let seen = wait_for("two webhooks", || {
+        Some(receiver.seen())
+            .filter(|seen| seen.len() == 2)
+            .ok_or("fewer")
+    });
+    assert_eq!(
+        [seen[0].header("traceparent"), seen[1].header("traceparent")],
+        [TRACE, ""]
+    );
+
+    let _worker =
+        shell.spawn("worker --queue script --exec 'echo $TRACEPARENT > new && mv new trace'");
+    let found = wait_for("the command", || {
+        std::fs::read_to_string(shell.path("trace"))
+    });
+    assert_eq!(found.trim(), TRACE);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, watch},
     time::{Instant, sleep},
 };
+use trellis_api::trace::{TRACEPARENT, is_traceparent};
 use trellis_node::{CommandError, Delivered, Unanswered, Worker, load_body};
 use trellis_queue::{
     LEVEL_3, Machine,
@@ -283,11 +284,14 @@ impl QueueWorker {
             return;
         };
         let timeout = Duration::from_secs(config.timeout.0.into());
+        let mut labels = message.labels.into_iter();
+        let trace = labels.find(|(name, value)| name == TRACEPARENT && is_traceparent(value));
         let webhook = WebhookRequest {
             job: message.job,
             attempt: message.attempt,
             queue: self.queue.clone(),
             body,
+            trace: trace.map(|(_, value)| value),
             url: config.endpoint.url,
             secrets: config.secrets,
             headers: config.headers,
