@@ -42,7 +42,7 @@ mod tests {
             String::new(),
             valid.to_uppercase(),
             valid.replacen("00", "ff", 1),
-            valid.replace("0123456789abcdef-01", "0000000000000000-01"),
+            valid.replace("-0123456789abcdef-", "-0000000000000000-"),
             valid[..54].to_owned(),
             format!("{valid}-more"),
             format!("{later}-\r\nhost: a"),
