@@ -5,10 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
-    error::{Code, Problem},
-    trace::TRACEPARENT,
-};
+use crate::error::{Code, Problem};
 
 /// The `Idempotency-Key` header.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -28,12 +25,7 @@ pub struct RawRequest {
 
 impl RawRequest {
     /// The headers that affect an operation.
-    pub const HEADERS: [HeaderName; 4] = [
-        IDEMPOTENCY_KEY,
-        header::IF_MATCH,
-        header::IF_NONE_MATCH,
-        HeaderName::from_static(TRACEPARENT),
-    ];
+    pub const HEADERS: [HeaderName; 3] = [IDEMPOTENCY_KEY, header::IF_MATCH, header::IF_NONE_MATCH];
 
     /// A `GET` request.
     pub fn get(target: impl Into<String>) -> Self {

@@ -3,7 +3,6 @@
 //! A frontend identifies its client with an [`Authenticator`] and passes each request to [`QueueService`], which authorizes it,
 //! chooses the group, and executes or forwards it. See docs/adr/0014.
 
-mod audit;
 mod auth;
 mod budget;
 mod calendar;
@@ -23,7 +22,6 @@ mod schedules;
 mod stats;
 mod worker;
 
-pub use audit::AuditEntry;
 pub use auth::{
     access::{AccessControl, Caller, Denied, TokenPolicy},
     authenticator::Authenticator,
@@ -44,7 +42,6 @@ pub use pipeline::QueueService;
 pub use queues::delete::delete_queue_and_messages;
 pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups};
 pub use routing::placement::check_owner;
-pub use stats::health::QueueHealth;
 pub use worker::{
     auth::WorkerAuth,
     batch::pull_until,

@@ -168,7 +168,6 @@ impl QueueService {
                 raw,
             },
             id,
-            route,
             params,
         };
         if caller.is_forwarded() || self.local.routing().is_none() {

@@ -5,7 +5,6 @@ mod changes;
 mod commands;
 mod failover;
 mod import;
-mod on_call;
 mod project;
 mod proxy;
 mod spellings;

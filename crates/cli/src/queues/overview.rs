@@ -7,7 +7,6 @@ use trellis_api::{
     queues::{Pause, Queue, QueueQuery, QueueSummary},
     routes::{ListQueues, PauseQueue, ResumeQueue, ShowStats},
     stats::Stats,
-    status::QueueStatus,
 };
 
 use super::settings::{format_settings, retry_summary};
@@ -17,7 +16,7 @@ use crate::{
     exit::{Exit, Failure},
     output::{
         consumer::describe_consumer,
-        duration, one_line, print,
+        duration, print,
         table::{QueueRow, queue_table},
     },
 };
@@ -79,7 +78,6 @@ pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
     }
     let mut queues = all_queues(&client, prefix)?;
     queues.retain(|queue| queue.managed);
-    queues.sort_by_key(|queue| !queue.status.as_ref().is_some_and(|it| it.needs_attention));
     let rows = queues.iter().map(|queue| QueueRow {
         name: &queue.name,
         counts: [
@@ -90,32 +88,10 @@ pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
             queue.waiting,
         ],
         oldest_age_s: queue.oldest_age_s,
-        note: list_note(queue),
+        is_paused: queue.pause_left_s > 0,
     });
     print(&queue_table("queue", &rows.collect::<Vec<_>>()));
     Ok(())
-}
-
-/// The status, with its explanation if it needs attention, and the number of dead letters.
-fn list_note(queue: &QueueSummary) -> String {
-    let status = match &queue.status {
-        Some(status) if status.needs_attention => format_status(status),
-        Some(status) => status_name(status),
-        None if queue.pause_left_s > 0 => "paused".to_owned(),
-        None => String::new(),
-    };
-    match queue.dead {
-        0 => status,
-        dead => format!("{status} ({dead} dead)"),
-    }
-}
-
-fn status_name(status: &QueueStatus) -> String {
-    status.code.name().replace('_', " ")
-}
-
-fn format_status(status: &QueueStatus) -> String {
-    format!("{}: {}", status_name(status), one_line(&status.detail))
 }
 
 /// `trellis queues stats`
@@ -143,15 +119,6 @@ fn format_stats(stats: Stats) -> String {
         ", waiting {}, pause left {} s\n",
         queue.waiting, queue.pause_left_s
     );
-    if let Some(status) = &queue.status {
-        text += &format!("status: {}\n", format_status(status));
-    }
-    if queue.dead > 0 {
-        text += &format!(
-            "dead letters: {} (see `trellis queues causes`)\n",
-            queue.dead
-        );
-    }
     text.extend(queue.consumer.as_ref().map(describe_consumer));
     if let Some(rates) = stats.per_minute {
         let rates = [

@@ -18,6 +18,4 @@ pub use row::{
     DocumentKind, DocumentRow, History, HistoryRow, LaneId, LaneRow, Memo, MemoRow, PullTerms,
     Queue, QueueRow, Reason, Remembered, Span, Step, Totals,
 };
-pub use view::{
-    Activity, DeadLetterCounts, KeyView, ManagedView, MessageView, Obstacle, QueueView,
-};
+pub use view::{KeyView, ManagedView, MessageView, QueueView};

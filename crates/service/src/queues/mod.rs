@@ -6,4 +6,3 @@ pub(crate) mod list;
 pub(crate) mod preview;
 pub(crate) mod render;
 pub(crate) mod settings;
-pub(crate) mod status;
