@@ -135,3 +135,69 @@ tests:
           - {labels: '{alertname="TrellisMemberBehind"}', value: 1}
           - {labels: '{alertname="TrellisMixedVersions"}', value: 1}
           - {labels: '{alertname="TrellisCertificateEnds"}', value: 1}
+
+  - name: dead letters alert while they grow, not while they stay or shrink
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x1700}
+      - {series: 'trellis_dead_letters{job="q", instance="a"}', values: 5x30 9x30 2x30}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 29m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: [{labels: '{alertname="TrellisDeadLettersGrowing"}', value: 1}]}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 55m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 70m, exp_samples: []}
+
+  - name: a drop and an expiry alert, and a restart does not
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x1700}
+      - {series: 'trellis_messages_dropped_total{job="q", instance="a"}', values: 0x10 1x30 0x60}
+      - {series: 'trellis_messages_expired_total{job="q", instance="a"}', values: 0x70 1x30}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: '{alertname="TrellisMessagesDiscarded"}', value: 1}]}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 75m, exp_samples: [{labels: '{alertname="TrellisMessagesDiscarded"}', value: 1}]}
+
+  - name: a backlog grows old
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x1700}
+      - {series: 'trellis_backlog_age_seconds{job="q", instance="a"}', values: 0+60x60}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 45m, exp_samples: [{labels: '{alertname="TrellisBacklogOld"}', value: 1}]}
+
+  - name: a webhook fails on one node, and is then stopped
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x1700}
+      - {series: 'trellis_queues{job="q", instance="a", status="no_workers"}', values: 3x60}
+      - {series: 'trellis_queues{job="q", instance="a", status="receiver_failing"}', values: 0x20 1x5 0x34}
+      - {series: 'trellis_queues{job="q", instance="a", status="receiver_stopped"}', values: 0x26 1x33}
+      - {series: 'trellis_queues{job="q", instance="b", status="receiver_failing"}', values: 0x60}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 25m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: [{labels: '{alertname="TrellisWebhookFailing"}', value: 1}]}
+
+  - name: a schedule misses a run, and paused outgoing traffic replaces that alert
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x1700}
+      - {series: 'trellis_schedules_missed{job="q", instance="a"}', values: 1x60}
+      - {series: 'trellis_outgoing_paused{job="q", instance="a"}', values: 0x20 1x39}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 3m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: [{labels: '{alertname="TrellisScheduleMissed"}', value: 1}]}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 40m, exp_samples: [{labels: '{alertname="TrellisOutgoingPaused"}', value: 1}]}
+
+  - name: the newest backup of any node counts, and a cluster without backups does not alert
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x1700}
+      - {series: 'trellis_backup_timestamp_seconds{job="q", instance="a"}', values: 1x1700}
+      - {series: 'trellis_backup_timestamp_seconds{job="q", instance="b"}', values: 3600x1700}
+      - {series: 'trellis_backup_timestamp_seconds{job="other", instance="c"}', values: 0x1700}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 26h30m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 27h30m, exp_samples: [{labels: '{alertname="TrellisBackupStale"}', value: 1}]}

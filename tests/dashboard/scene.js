@@ -80,12 +80,9 @@ async function play(url, beanstalkd) {
   await send('invoices', 5, (i) => ({ body: { invoice: 5_000 + i }, delay_s: 3_600 }));
   await send('thumbnails', 100, (i) => ({ body: { image: `uploads/${i}.jpg`, width: 320 } }));
   const exports = Array.from({ length: 12 }, (_, i) => put(`export ${i}`)).join('');
-  await talk(beanstalkd, `use exports\r\n${exports}`, 13);
-  await talk(beanstalkd, 'watch exports\r\nreserve\r\n', 3).then(async (lines) => {
-    const id = lines[1].split(' ')[1];
-    // The job went back when that connection ended.
-    await talk(beanstalkd, `reserve-job ${id}\r\nbury ${id} 0\r\n`, 3);
-  });
+  const [, inserted] = await talk(beanstalkd, `use exports\r\n${exports}`, 13);
+  const id = inserted.split(' ')[1];
+  await talk(beanstalkd, `reserve-job ${id}\r\nbury ${id} 0\r\n`, 3);
   await ask('POST', '/queues/thumbnails/pause', { for_s: 900 });
 }
 

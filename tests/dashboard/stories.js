@@ -170,6 +170,42 @@ tell('what people write stays text', async () => {
   assert.equal(await page.locator('img[src=x], main script, main b, main i').count(), 0);
 });
 
+tell('the overview leads with the queues that need attention, and says why', async () => {
+  await ask('PUT', '/queues/ledger', { per_key: { ordered: true }, retry_delay_s: 3_600, retry_delay_max_s: 3_600 });
+  await send('ledger', 2, (i) => ({ body: i, key: '<b>ann</b>' }));
+  await fail('ledger', 'deadlock');
+  await see('queues?prefix=ledger');
+  const attention = page.getByRole('region', { name: 'Needs attention' });
+  await attention.getByText(/Key "<b>ann<.b>" is blocked behind msg_\d+, which failed .deadlock./).waitFor();
+  await page.getByRole('row', { name: 'ledger' }).getByText('blocked by key').waitFor();
+  await attention.getByRole('link', { name: 'ledger' }).click();
+  await page.getByRole('heading', { name: 'ledger' }).waitFor();
+  await shows(/is blocked behind/);
+});
+
+tell('dead letters count for their source, and one cause is retried in three clicks', async () => {
+  await ask('PUT', '/queues/billing-failed', {});
+  await ask('PUT', '/queues/billing', { max_retries: 0, dead_letter_queue: 'billing-failed' });
+  for (const error of ['card 1 declined', 'card 2 declined', 'no account']) {
+    await send('billing', 7, (i) => ({ body: i }));
+    await fail('billing', error);
+  }
+  await see('queues?prefix=billing');
+  const host = page.getByRole('row', { name: 'billing-failed' });
+  await host.getByText('holds dead letters').waitFor();
+  assert.equal(await host.locator('[data-label=ready]').textContent(), '0');
+  await page.locator('[data-label=dead]').getByRole('link', { name: '21' }).click();
+  const causes = page.getByRole('region', { name: 'Causes' }).getByRole('listitem');
+  await causes.filter({ hasText: 'card # declined' }).getByRole('button', { name: 'Retry group' }).click();
+  await button('Retry 14 messages').click();
+  await button('Close').click();
+  await causes.filter({ hasText: 'card # declined' }).waitFor({ state: 'detached' });
+  await link('no account').click();
+  await link('no account ✕').waitFor();
+  const { ready, dead } = await ask('GET', '/queues/billing');
+  assert.deepEqual({ ready, dead }, { ready: 14, dead: 7 });
+});
+
 tell('what a worker has for longest is on top of what is busy', async () => {
   for (const queue of ['slow', 'quick']) {
     await ask('PUT', `/queues/${queue}`, {});
@@ -388,7 +424,7 @@ tell('whoever looks for what fails finds the queue, the error, and whether a ret
   await fail('patients', 'no such doctor');
   await see('queues');
   await page.getByLabel('Sort').selectOption('most failures first');
-  await page.getByRole('row').nth(1).getByRole('link', { name: '80' }).click();
+  await page.getByRole('row').nth(1).locator('[data-label=failed]').getByRole('link', { name: '80' }).click();
   await shows('no such doctor');
   await button('Retry…').click();
   await button('Retry 80 messages').click();

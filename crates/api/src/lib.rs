@@ -4,6 +4,7 @@
 //! omit absent fields, and responses tolerate unknown ones.
 
 pub mod bulk;
+pub mod causes;
 pub mod cluster;
 pub mod consumer;
 pub mod delivery;
@@ -22,7 +23,9 @@ pub mod search;
 pub mod send;
 pub mod settings;
 pub mod stats;
+pub mod status;
 pub mod tokens;
+pub mod trace;
 pub mod worker;
 
 pub use error::{Code, Problem};

@@ -85,6 +85,12 @@ pub(crate) struct MessageParams {
     /// Only dead letters with this reason.
     #[param(value_type = DeathReason, required = false, inline)]
     reason: DeathReason,
+    /// Only messages whose last error contains this text.
+    #[param(required = false, min_length = 1, max_length = 200)]
+    error: String,
+    /// Only messages whose last error has this cause, as listed by `…/causes`.
+    #[param(required = false, min_length = 1, max_length = 200)]
+    cause: String,
     /// Only messages sent at least this many seconds ago.
     #[param(required = false, maximum = 315_360_000)]
     older_s: u64,

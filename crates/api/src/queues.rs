@@ -8,6 +8,7 @@ use crate::{
     consumer::{Consumer, NewConsumer},
     fields::{integer, present},
     settings::{ChangedSettings, Settings},
+    status::QueueStatus,
 };
 
 /// A managed queue or a plain tube.
@@ -49,6 +50,16 @@ pub struct Queue {
     pub oldest_age_s: Option<u64>,
     /// Seconds until its pause ends; 0 if it is not paused.
     pub pause_left_s: u64,
+    /// Its dead letters: buried messages, and those in dead-letter queues.
+    #[serde(default)]
+    pub dead: u64,
+    /// The part of `ready` that is dead letters of other queues. A lower bound if the queue also has messages of its own.
+    #[serde(default)]
+    pub ready_dead_letters: u64,
+    /// Whether it is delivering, and if not, why. Omitted by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = QueueStatus, required = false)]
+    pub status: Option<QueueStatus>,
 }
 
 /// The query of a list of queues.
@@ -60,6 +71,10 @@ pub struct QueueQuery {
     #[serde(default)]
     #[param(required = false)]
     pub prefix: String,
+    /// Only queues whose `status.needs_attention` is true.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[param(required = false)]
+    pub needs_attention: bool,
     /// The sort order. Default: `name`.
     #[serde(
         default,
@@ -114,7 +129,7 @@ pub struct Queues {
 }
 
 /// Totals of all queues and plain tubes.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct QueueTotals {
     /// The number of queues and tubes.
     pub queues: u64,
@@ -130,10 +145,13 @@ pub struct QueueTotals {
     pub waiting: u64,
     /// Messages sent since the cluster was created.
     pub sent: u64,
+    /// The part of `ready` that is dead letters in dead-letter queues.
+    #[serde(default)]
+    pub ready_dead_letters: u64,
 }
 
 /// A summary of a queue or plain tube.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct QueueSummary {
     /// The name.
     pub name: String,
@@ -155,6 +173,16 @@ pub struct QueueSummary {
     pub pause_left_s: u64,
     /// Failures within the last hour; `null` for a plain tube, which does not count them.
     pub failures_last_hour: Option<u64>,
+    /// Its dead letters: buried messages, and those in dead-letter queues.
+    #[serde(default)]
+    pub dead: u64,
+    /// The part of `ready` that is dead letters of other queues. A lower bound if the queue also has messages of its own.
+    #[serde(default)]
+    pub ready_dead_letters: u64,
+    /// Whether it is delivering, and if not, why. Omitted by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = QueueStatus, required = false)]
+    pub status: Option<QueueStatus>,
 }
 
 /// The length of a pause.

@@ -5,7 +5,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::error::{Code, Problem};
+use crate::{
+    error::{Code, Problem},
+    trace::TRACEPARENT,
+};
 
 /// The `Idempotency-Key` header.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -25,7 +28,12 @@ pub struct RawRequest {
 
 impl RawRequest {
     /// The headers that affect an operation.
-    pub const HEADERS: [HeaderName; 3] = [IDEMPOTENCY_KEY, header::IF_MATCH, header::IF_NONE_MATCH];
+    pub const HEADERS: [HeaderName; 4] = [
+        IDEMPOTENCY_KEY,
+        header::IF_MATCH,
+        header::IF_NONE_MATCH,
+        HeaderName::from_static(TRACEPARENT),
+    ];
 
     /// A `GET` request.
     pub fn get(target: impl Into<String>) -> Self {

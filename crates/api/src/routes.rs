@@ -8,6 +8,7 @@ use utoipa::OpenApi;
 
 use crate::{
     bulk::{Action, NewSelection, Progress, Selection},
+    causes::{CauseQuery, Causes},
     cluster::{Cluster, Outgoing},
     consumer::{Consumer, NewConsumer, Rotation},
     delivery::{Pull, PulledMessages, Settle, Settled},
@@ -215,7 +216,7 @@ routes! {
     /// Send messages
     ///
     /// Each message of a batch is accepted or refused individually, so check each `status`. A batch has up to 100 messages
-    /// and 256 KiB of bodies.
+    /// and 256 KiB of bodies. A W3C `traceparent` header becomes a label of each message.
     SendMessages(TubeName, (), NewMessages) -> SentMessages {
         post "/v1/queues/{queue}/messages", Produce on Queue at QueueOwner;
         send_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = NewMessages)
@@ -263,6 +264,15 @@ routes! {
         get "/v1/queues/{queue}/dead-letters", Read on Queue at QueueOwner;
         list_dead_letters(tag = "messages", params(QueuePath, MessageParams, BodyFormat))
         200 (body = Messages)
+    }
+
+    /// Count messages by cause
+    ///
+    /// Groups the dead letters of a queue, or its messages in another state, by their last error.
+    ListCauses(TubeName, CauseQuery, ()) -> Causes {
+        get "/v1/queues/{queue}/causes", Read on Queue at QueueOwner;
+        list_causes(tag = "messages", params(QueuePath, CauseQuery))
+        200 (body = Causes)
     }
 
     /// Select messages

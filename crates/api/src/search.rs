@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use trellis_queue::managed::MessageView;
-use trellis_types::Timestamp;
+use trellis_types::{Timestamp, limits};
 use utoipa::ToSchema;
 
 use crate::{
+    causes::cause_of,
     error::Problem,
     fields::{integer, present, within},
     messages::{DeathReason, Encoding, MessageState},
@@ -32,6 +33,12 @@ pub struct Filter {
     /// The reason of a dead letter.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub reason: Option<DeathReason>,
+    /// Text that the last error contains.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The cause of the last error, as listed by `…/causes`.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// The minimum age in seconds.
     #[serde(deserialize_with = "integer", skip_serializing_if = "Option::is_none")]
     pub older_s: Option<u64>,
@@ -55,6 +62,12 @@ pub(crate) struct FilterSchema {
     /// The reason of a dead letter.
     #[schema(value_type = DeathReason, required = false)]
     reason: DeathReason,
+    /// Text that the last error contains.
+    #[schema(value_type = String, required = false, min_length = 1, max_length = 200)]
+    error: String,
+    /// The cause of the last error, as listed by `…/causes`.
+    #[schema(value_type = String, required = false, min_length = 1, max_length = 200)]
+    cause: String,
     /// The minimum age in seconds.
     #[schema(value_type = u64, required = false, maximum = 315_360_000)]
     older_s: u64,
@@ -65,6 +78,8 @@ impl Filter {
     pub fn add(&mut self, name: &str, value: &str) -> Result<bool, Problem> {
         match name {
             "key" => self.key = Some(value.to_owned()),
+            "error" => self.error = Some(value.to_owned()),
+            "cause" => self.cause = Some(value.to_owned()),
             "reason" => {
                 self.reason = Some(match value {
                     "attempts" => DeathReason::Attempts,
@@ -97,13 +112,21 @@ impl Filter {
         for (name, value) in std::mem::take(&mut self.flat_labels) {
             if !self.add(&name, &value)? {
                 let detail = format!(
-                    "unknown filter field {name:?}; expected key, labels, label.NAME, reason or older_s"
+                    "unknown filter field {name:?}; expected key, labels, label.NAME, reason, error, cause or older_s"
                 );
                 return Err(Problem::malformed(&format!("filter.{name}"), detail));
             }
         }
         if let Some(age) = self.older_s {
             within("older_s", age, 0..=AGE_SECONDS_MAX)?;
+        }
+        // An empty text, as from an unset shell variable, must not select everything.
+        for (field, text) in [("error", &self.error), ("cause", &self.cause)] {
+            if let Some(text) = text {
+                let name = format!("the length of {field}");
+                within(&name, text.chars().count(), 1..=limits::ERROR_BYTES_MAX)
+                    .map_err(|problem| problem.with_field(field))?;
+            }
         }
         Ok(self)
     }
@@ -128,6 +151,14 @@ impl Filter {
             && self.reason.is_none() | (self.reason == reason)
             && self.older_s.is_none_or(|min| age >= min)
             && self.labels.iter().all(has)
+            && self
+                .error
+                .as_ref()
+                .is_none_or(|text| message.error.contains(text))
+            && self
+                .cause
+                .as_ref()
+                .is_none_or(|cause| cause_of(&message.error) == *cause)
     }
 }
 
@@ -209,6 +240,8 @@ impl QueryParams for MessageQuery {
             ("state", state),
             ("key", &filter.key),
             ("reason", filter.reason),
+            ("error", &filter.error),
+            ("cause", &filter.cause),
             ("older_s", filter.older_s),
             ("cursor", cursor),
             ("limit", limit),
@@ -250,7 +283,7 @@ mod tests {
     fn a_query_survives_decoding_and_encoding() {
         for text in [
             "",
-            "state=in_flight&key=a%26b&reason=rejected&older_s=5&cursor=c&limit=7&encoding=base64&label.x=%C3%B6",
+            "state=in_flight&key=a%26b&reason=rejected&error=550&cause=no+%23&older_s=5&cursor=c&limit=7&encoding=base64&label.x=%C3%B6",
         ] {
             assert_eq!(MessageQuery::decode(text).expect("a query").encode(), text);
         }

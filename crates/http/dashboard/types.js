@@ -12,7 +12,14 @@
  * @property {number | null} oldest_age_s
  * @property {number} pause_left_s
  * @property {number | null} [failures_last_hour]
+ * @property {number} [dead]
+ * @property {number} [ready_dead_letters]
+ * @property {Status} [status]
  */
+
+/** @typedef {{code: string, detail: string, needs_attention: boolean}} Status */
+
+/** @typedef {{causes: {cause: string, count: number, example_id: string, example_error: string}[], other: number, at_least: boolean}} Causes */
 
 /** @typedef {Summary & {version?: number, settings?: Settings, consumer?: Consumer, bytes: number}} Queue */
 
@@ -36,7 +43,7 @@
  * @property {boolean} closed
  */
 
-/** @typedef {Record<'queues' | 'ready' | 'delayed' | 'in_flight' | 'buried' | 'waiting' | 'sent', number>} Totals */
+/** @typedef {Record<'queues' | 'ready' | 'delayed' | 'in_flight' | 'buried' | 'waiting' | 'sent', number> & {ready_dead_letters?: number}} Totals */
 
 /** @typedef {{totals: Totals, queues: Summary[], next?: string, silent_groups?: number[]}} Queues */
 

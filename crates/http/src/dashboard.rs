@@ -28,9 +28,9 @@ macro_rules! files {
 files! {
     "index.html" "style.css" "icon.svg"
     "api.js" "app.js" "cron.js" "json.js" "live.js" "parts.js" "route.js" "text.js" "ui.js"
-    "pages/busy.js" "pages/change.js" "pages/cluster.js" "pages/consumer.js" "pages/history.js"
-    "pages/keys.js" "pages/message.js" "pages/messages.js" "pages/queue.js" "pages/queues.js"
-    "pages/schedule.js" "pages/schedules.js" "pages/send.js" "pages/settings.js"
+    "pages/busy.js" "pages/causes.js" "pages/change.js" "pages/cluster.js" "pages/consumer.js" "pages/history.js"
+    "pages/keys.js" "pages/message.js" "pages/messages.js" "pages/new_queue.js" "pages/queue.js" "pages/queues.js"
+    "pages/schedule.js" "pages/schedules.js" "pages/send.js" "pages/settings.js" "pages/status.js"
     "vendor/hooks.js" "vendor/htm.js" "vendor/preact.js" "vendor/signals-core.js" "vendor/signals.js"
     "vendor/uplot.css" "vendor/uplot.js" "vendor/LICENSES"
 }

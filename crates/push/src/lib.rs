@@ -161,6 +161,15 @@ impl Push {
         self.0.dispatcher.as_ref()?.last_error(queue)
     }
 
+    /// As [`Self::last_error`], unless other nodes have delivered since and this one is not paused by its circuit
+    /// breaker. `done` is the queue's count of finished messages.
+    pub fn current_error(&self, queue: &TubeName, done: u64) -> Option<String> {
+        let dispatcher = self.0.dispatcher.as_ref()?;
+        let error = dispatcher.last_error(queue)?;
+        (dispatcher.done_at_failure(queue) >= Some(done) || self.rests(queue).is_some())
+            .then_some(error)
+    }
+
     /// Whether anything goes out.
     pub fn outgoing(&self) -> Outgoing {
         let cluster = self.0.node.members().cluster().unwrap_or_default();

@@ -49,6 +49,7 @@ pub(crate) fn execute<'a>(
         ListMessages => messages::browse::list,
         ShowMessage => messages::browse::show,
         ListDeadLetters => messages::browse::dead_letters,
+        ListCauses => messages::causes::list,
         SelectMessages => messages::selections::select,
         ActOnMessages => messages::bulk::act,
         ShowStats => stats::counters::stats,

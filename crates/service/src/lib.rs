@@ -3,6 +3,7 @@
 //! A frontend identifies its client with an [`Authenticator`] and passes each request to [`QueueService`], which authorizes it,
 //! chooses the group, and executes or forwards it. See docs/adr/0014.
 
+mod audit;
 mod auth;
 mod budget;
 mod calendar;
@@ -22,6 +23,7 @@ mod schedules;
 mod stats;
 mod worker;
 
+pub use audit::AuditEntry;
 pub use auth::{
     access::{AccessControl, Caller, Denied, TokenPolicy},
     authenticator::Authenticator,
@@ -42,6 +44,7 @@ pub use pipeline::QueueService;
 pub use queues::delete::delete_queue_and_messages;
 pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups};
 pub use routing::placement::check_owner;
+pub use stats::health::QueueHealth;
 pub use worker::{
     auth::WorkerAuth,
     batch::pull_until,

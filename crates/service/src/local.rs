@@ -231,6 +231,14 @@ impl LocalQueues {
         result.ok_or_else(|| Problem::new(Code::NotServing, "the node is starting"))
     }
 
+    /// The number of messages in all states of a queue or plain tube, as this node has applied them.
+    pub fn backlog(&self, name: &TubeName) -> Option<u64> {
+        let view = self
+            .read_local(|replica| replica.machine.tube(name, replica.now))
+            .ok()??;
+        Some(view.ready + view.delayed + view.reserved + view.buried)
+    }
+
     /// Whether the cluster has reached feature level 3. Never raises it.
     pub fn at_level_3(&self) -> bool {
         self.read_local(|replica| replica.machine.feature_level() >= trellis_queue::LEVEL_3)

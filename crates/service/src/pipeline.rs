@@ -168,6 +168,7 @@ impl QueueService {
                 raw,
             },
             id,
+            route,
             params,
         };
         if caller.is_forwarded() || self.local.routing().is_none() {

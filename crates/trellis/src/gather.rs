@@ -6,7 +6,9 @@ use std::{
 use trellis_beanstalk::ErrorReplies;
 use trellis_http::{Metrics, PeerMetrics, QueueMetrics, TubeMetrics};
 use trellis_node::{Counters, Node, upkeep::Status};
+use trellis_push::Push;
 use trellis_queue::{Machine, ServerView};
+use trellis_service::QueueHealth;
 use trellis_types::Timestamp;
 use trellis_wire::beanstalk::Counted;
 
@@ -24,6 +26,7 @@ const QUEUES_SHOWN: usize = 100;
 /// Gathers what the metrics show of a node, when they are asked for.
 pub(crate) struct Gather {
     node: Arc<OnceLock<Node>>,
+    push: Arc<OnceLock<Push>>,
     errors: Arc<ErrorReplies>,
     connections_max: usize,
     backups: BackupSource,
@@ -33,12 +36,14 @@ impl Gather {
     /// Of that node, whose door counts `errors` and lets in at most so many clients.
     pub(crate) fn new(
         node: Arc<OnceLock<Node>>,
+        push: Arc<OnceLock<Push>>,
         errors: Arc<ErrorReplies>,
         connections_max: usize,
         backups: BackupSource,
     ) -> Self {
         Self {
             node,
+            push,
             errors,
             connections_max,
             backups,
@@ -63,6 +68,9 @@ impl Gather {
         })?;
         let mut gauges = gauges(&status, &server, &counters);
         gauges.extend(tubes.gauges());
+        let health = self.push.get().map(|push| QueueHealth::collect(node, push));
+        gauges.extend(health.iter().flat_map(health_gauges));
+        let conditions = health.into_iter().flat_map(|health| health.conditions);
         gauges.push((
             "client_connections_max",
             "Maximum number of client connections on this node",
@@ -70,7 +78,7 @@ impl Gather {
         ));
         gauges.push((
             "backup_timestamp_seconds",
-            "Unix time of the last backup saved from this node; 0 if there was none since startup",
+            "Unix time of the last backup saved from this node; 0 if there was none",
             whole(self.backups.last_kept()),
         ));
         gauges.extend(resident_bytes().map(|bytes| {
@@ -87,7 +95,7 @@ impl Gather {
             cluster: status.cluster.clone(),
             errors: self.errors.counts(),
             gauges,
-            counters: totals(&status, &server, &counters),
+            counters: totals(&status, &server, &counters, node.core().discarded()),
             commands: Counted::ALL
                 .iter()
                 .zip(counters.commands)
@@ -99,6 +107,9 @@ impl Gather {
             // The certificates are there before a node is.
             tls: Vec::new(),
             queues,
+            statuses: conditions
+                .map(|(code, count)| (code.name(), count))
+                .collect(),
         })
     }
 }
@@ -130,6 +141,31 @@ fn quarantined(is_out: bool) -> (&'static str, &'static str, i64) {
         "Whether this node has quarantined itself because its data may be incorrect",
         is_out.into(),
     )
+}
+
+fn health_gauges(health: &QueueHealth) -> [(&'static str, &'static str, i64); 4] {
+    [
+        (
+            "backlog_age_seconds",
+            "Age of the oldest ready message, except in queues that are paused or have only dead letters",
+            whole(health.backlog_age_s),
+        ),
+        (
+            "dead_letters",
+            "Buried messages, and messages in dead-letter queues",
+            whole(health.dead_letters),
+        ),
+        (
+            "schedules_missed",
+            "Schedules with a run that is overdue, or was late or skipped within the last hour",
+            whole(health.missed_schedules),
+        ),
+        (
+            "outgoing_paused",
+            "Whether there are webhooks or schedules, and they are paused",
+            health.is_outgoing_paused.into(),
+        ),
+    ]
 }
 
 /// What happened in the queues with most operations, of the first tubes.
@@ -397,8 +433,19 @@ fn totals(
     status: &Status,
     server: &ServerView,
     counters: &Counters,
+    (dropped, expired): (u64, u64),
 ) -> Vec<(&'static str, &'static str, u64)> {
     vec![
+        (
+            "messages_dropped",
+            "Failed messages that any queue has dropped since startup",
+            dropped,
+        ),
+        (
+            "messages_expired",
+            "Messages that have exceeded the retention period of any queue since startup",
+            expired,
+        ),
         (
             "client_connections_accepted",
             "Client connections since startup",

@@ -138,7 +138,7 @@ impl Local {
             let group = usize::from(index / args.nodes);
             say("--initial-members", members[group].clone());
             if std::env::var_os("TRELLIS_LOG").is_none() && args.config.is_none() {
-                say("--set", "log=warn".to_owned());
+                say("--set", "log=warn,audit=info".to_owned());
             }
             if std::env::var_os("TRELLIS_MEMORY_BYTES_MAX").is_none()
                 && args.config.is_none()

@@ -5,6 +5,7 @@ mod changes;
 mod commands;
 mod failover;
 mod import;
+mod on_call;
 mod project;
 mod proxy;
 mod spellings;

@@ -127,7 +127,12 @@ fn tube_table(page: &Value) -> String {
             name: tube["name"].as_str().unwrap_or_default(),
             counts: ["ready", "in_flight", "delayed", "buried", "waiting"].map(count),
             oldest_age_s: tube["oldest_age_s"].as_u64(),
-            is_paused: count("pause_left_s") > 0,
+            note: if count("pause_left_s") > 0 {
+                "paused"
+            } else {
+                ""
+            }
+            .to_owned(),
         }
     });
     let rows: Vec<_> = rows.collect();

@@ -28,7 +28,8 @@ pub(crate) struct QueueRow<'a> {
     /// Ready, in flight, delayed, buried, and waiting workers.
     pub counts: [u64; 5],
     pub oldest_age_s: Option<u64>,
-    pub is_paused: bool,
+    /// Text at the end of the row.
+    pub note: String,
 }
 
 /// `heading` is the title of the name column.
@@ -43,10 +44,10 @@ pub(crate) fn queue_table(heading: &str, rows: &[QueueRow<'_>]) -> String {
     for row in rows {
         let [ready, in_flight, delayed, buried, waiting] = row.counts;
         let oldest = row.oldest_age_s.map_or_else(|| "-".to_owned(), duration);
-        let paused = if row.is_paused { "  paused" } else { "" };
+        let gap = if row.note.is_empty() { "" } else { "  " };
         text += &format!(
-            "{:width$} {ready:>9} {in_flight:>9} {delayed:>9} {buried:>9} {waiting:>8} {oldest:>8}{paused}\n",
-            row.name
+            "{:width$} {ready:>9} {in_flight:>9} {delayed:>9} {buried:>9} {waiting:>8} {oldest:>8}{gap}{}\n",
+            row.name, row.note
         );
     }
     text

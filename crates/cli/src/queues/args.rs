@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
-use trellis_api::{messages::MessageState, search::Filter, stats::Range};
+use trellis_api::{causes::cause_of, messages::MessageState, search::Filter, stats::Range};
 
 use super::settings::SettingsArgs;
 use crate::{
@@ -30,7 +30,9 @@ pub enum QueuesCommand {
         #[command(flatten)]
         settings: SettingsArgs,
     },
-    /// List queues with their message counts.
+    /// List queues with their message counts and status.
+    ///
+    /// Queues that need attention come first.
     #[command(alias = "ls")]
     List {
         /// List only queues whose name starts with this prefix.
@@ -64,7 +66,7 @@ pub enum QueuesCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
-    /// Show the settings, backlog, counters and webhook of a queue.
+    /// Show the status, settings, backlog, counters and webhook of a queue.
     #[command(alias = "show")]
     Stats {
         /// Queue name.
@@ -165,7 +167,21 @@ pub enum QueuesCommand {
         /// Queue in which the messages failed.
         queue: String,
         #[command(flatten)]
+        errors: ErrorArgs,
+        #[command(flatten)]
         page: PageArgs,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Count the dead letters of a queue by cause.
+    ///
+    /// A cause is an error with `#` for each number and ID. Pass it to --cause of `retry`, `move` or `purge`.
+    Causes {
+        /// Queue in which the messages failed.
+        queue: String,
+        /// Count the messages in this state, such as `delayed` for pending retries.
+        #[arg(long, value_enum, default_value_t = State::Dead)]
+        state: State,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -202,7 +218,7 @@ pub enum QueuesCommand {
         #[arg(long = "to", value_name = "QUEUE")]
         target: String,
         /// Act only on these message IDs, without asking for confirmation.
-        #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels"])]
+        #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "error", "cause"])]
         ids: Vec<String>,
         #[command(flatten)]
         filter: FilterArgs,
@@ -217,7 +233,7 @@ pub enum QueuesCommand {
         /// Queue name.
         queue: String,
         /// Act only on these message IDs, without asking for confirmation.
-        #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels"])]
+        #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "error", "cause"])]
         ids: Vec<String>,
         #[command(flatten)]
         filter: FilterArgs,
@@ -232,12 +248,23 @@ pub enum QueuesCommand {
 #[derive(Debug, Args)]
 pub struct SubsetArgs {
     /// Act only on these message IDs, without asking for confirmation.
-    #[arg(value_name = "ID")]
+    #[arg(value_name = "ID", conflicts_with_all = ["error", "cause"])]
     pub ids: Vec<String>,
+    #[command(flatten)]
+    pub errors: ErrorArgs,
     /// Act only on the first N messages, without asking for confirmation.
     #[arg(long, value_name = "N", conflicts_with = "ids",
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub limit: Option<u32>,
+}
+
+fn cause(text: &str) -> Result<String, String> {
+    match cause_of(text) {
+        cause if cause == text => Ok(cause),
+        cause => Err(format!(
+            "its cause is {cause:?}; pass that to match similar errors too, or use --error"
+        )),
+    }
 }
 
 fn range(text: &str) -> Result<Range, String> {
@@ -253,7 +280,7 @@ fn range(text: &str) -> Result<Range, String> {
 #[derive(Debug, Args)]
 pub struct FilterArgs {
     /// Match only this state. Default: ready for `messages` and `jobs`; all states except in flight for `move`, `purge`
-    /// and `clear`.
+    /// and `clear`; dead with --error or --cause.
     #[arg(long, value_enum)]
     pub state: Option<State>,
     /// Match only messages with this key.
@@ -262,6 +289,20 @@ pub struct FilterArgs {
     /// Match only messages with this label. Can be repeated.
     #[arg(long = "label", value_name = "NAME=VALUE")]
     pub labels: Vec<String>,
+    #[command(flatten)]
+    #[expect(missing_docs, reason = "flattened arguments have no help text")]
+    pub errors: ErrorArgs,
+}
+
+/// Flags that filter messages by their last error.
+#[derive(Debug, Args)]
+pub struct ErrorArgs {
+    /// Match only messages whose last error contains this text.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub error: Option<String>,
+    /// Match only messages with this cause, as printed by `queues causes`.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = cause)]
+    pub cause: Option<String>,
 }
 
 /// Values of `--state`.
@@ -327,21 +368,39 @@ pub struct SendArgs {
     pub common: CommonArgs,
 }
 
+impl From<State> for MessageState {
+    fn from(state: State) -> Self {
+        match state {
+            State::Ready => Self::Ready,
+            State::Delayed => Self::Delayed,
+            State::InFlight => Self::InFlight,
+            State::Dead => Self::Dead,
+        }
+    }
+}
+
+impl ErrorArgs {
+    pub(super) fn conditions(&self) -> Filter {
+        Filter {
+            error: self.error.clone(),
+            cause: self.cause.clone(),
+            ..Filter::default()
+        }
+    }
+}
+
 impl FilterArgs {
     pub(super) fn state(&self) -> Option<MessageState> {
-        self.state.map(|state| match state {
-            State::Ready => MessageState::Ready,
-            State::Delayed => MessageState::Delayed,
-            State::InFlight => MessageState::InFlight,
-            State::Dead => MessageState::Dead,
-        })
+        // Otherwise purging a cause would delete pending retries, and miss the dead-letter queue.
+        let by_error = (!self.errors.conditions().is_empty()).then_some(State::Dead);
+        self.state.or(by_error).map(Into::into)
     }
 
     pub(super) fn conditions(&self) -> Result<Filter, Failure> {
         Ok(Filter {
             key: self.key.clone(),
             labels: parse_labels(&self.labels)?,
-            ..Filter::default()
+            ..self.errors.conditions()
         })
     }
 }

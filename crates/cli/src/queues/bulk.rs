@@ -144,12 +144,17 @@ impl BulkAction<'_> {
         confirm: &ConfirmArgs,
         common: &CommonArgs,
     ) -> Result<(), Failure> {
+        let filter = subset.errors.conditions();
         let Some(limit) = subset.limit else {
             let state = (self.verb == Verb::Retry).then_some(MessageState::Dead);
-            return self.apply(queue, &subset.ids, select_all(state), confirm, common);
+            let selection = NewSelection {
+                filter,
+                ..select_all(state)
+            };
+            return self.apply(queue, &subset.ids, selection, confirm, common);
         };
         let (client, name) = (common.connect()?, queue_name(queue)?);
-        let ids = self.first_dead_letters(&client, &name, limit as usize)?;
+        let ids = self.first_dead_letters(&client, &name, &filter, limit as usize)?;
         let total = ids.len() as u64;
         if confirm.dry_run {
             print(&match common.json {
@@ -180,6 +185,7 @@ impl BulkAction<'_> {
         self,
         client: &Client,
         name: &TubeName,
+        filter: &Filter,
         limit: usize,
     ) -> Result<Vec<String>, Failure> {
         let states: &[_] = match self.verb {
@@ -196,6 +202,7 @@ impl BulkAction<'_> {
         for &state in states {
             let mut query = MessageQuery {
                 state,
+                filter: filter.clone(),
                 ..MessageQuery::default()
             };
             while found.len() < limit || has_keys {

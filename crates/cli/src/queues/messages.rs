@@ -11,12 +11,12 @@ use trellis_api::{
     search::{DeadLetterQuery, MessageQuery},
 };
 
-use super::args::{FilterArgs, PageArgs};
+use super::args::{ErrorArgs, FilterArgs, PageArgs};
 use crate::{
     args::CommonArgs,
     client::queue_name,
     exit::Failure,
-    output::{duration, print, table::aligned, value_text},
+    output::{duration, one_line, print, table::aligned, value_text},
 };
 
 /// The number of characters of a body that a table shows.
@@ -55,14 +55,25 @@ pub fn list(
 /// `trellis queues dead-letters`
 pub(super) fn dead_letters(
     queue: &str,
+    errors: &ErrorArgs,
     page: &PageArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
     let client = common.connect()?;
-    let request = ListDeadLetters::request(queue_name(queue)?, ())
-        .with_query(DeadLetterQuery(page_query(page)));
+    let query = MessageQuery {
+        filter: errors.conditions(),
+        ..page_query(page)
+    };
+    let matching = if query.filter.is_empty() {
+        ""
+    } else {
+        "matching "
+    };
+    let request =
+        ListDeadLetters::request(queue_name(queue)?, ()).with_query(DeadLetterQuery(query));
     common.print(&client.call(&request)?, |page| {
-        format_page(&page, dead_table).unwrap_or_else(|| format!("{queue} has no dead letters\n"))
+        format_page(&page, dead_table)
+            .unwrap_or_else(|| format!("{queue} has no {matching}dead letters\n"))
     })
 }
 
@@ -112,8 +123,24 @@ fn format_state(message: &Message) -> String {
     }
 }
 
+fn last_error(message: &Message) -> String {
+    match message.error.is_empty() {
+        true => "-".to_owned(),
+        false => one_line(&message.error),
+    }
+}
+
 pub(super) fn table(messages: &[Message]) -> String {
-    let header = ["id", "state", "sent", "attempt", "failures", "body"].map(str::to_owned);
+    let header = [
+        "id",
+        "state",
+        "sent",
+        "attempt",
+        "failures",
+        "last error",
+        "body",
+    ]
+    .map(str::to_owned);
     let rows = messages.iter().map(|message| {
         [
             message.id.clone(),
@@ -121,6 +148,7 @@ pub(super) fn table(messages: &[Message]) -> String {
             message.sent_at.clone(),
             message.attempt.to_string(),
             message.failures.to_string(),
+            last_error(message),
             excerpt(message),
         ]
     });
@@ -139,16 +167,12 @@ fn dead_table(messages: &[Message]) -> String {
             // A beanstalkd client buried it.
             None => ("-".to_owned(), "buried".to_owned(), message.failures),
         };
-        let error = match message.error.is_empty() {
-            true => "-".to_owned(),
-            false => message.error.replace(char::is_control, " "),
-        };
         [
             message.id.clone(),
             at,
             reason,
             failures.to_string(),
-            error,
+            last_error(message),
             excerpt(message),
         ]
     });

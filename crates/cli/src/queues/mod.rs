@@ -2,6 +2,7 @@
 
 mod args;
 mod bulk;
+mod causes;
 mod configure;
 mod delete;
 mod delivery;
@@ -89,9 +90,15 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
         } => delivery::fail(&queue, &leases, &error, delay, &common),
         QueuesCommand::DeadLetters {
             queue,
+            errors,
             page,
             common,
-        } => messages::dead_letters(&queue, &page, &common),
+        } => messages::dead_letters(&queue, &errors, &page, &common),
+        QueuesCommand::Causes {
+            queue,
+            state,
+            common,
+        } => causes::list(&queue, state.into(), &common),
         QueuesCommand::Redrive {
             queue,
             subset,

@@ -7,6 +7,7 @@ use trellis_api::{
     queues::{Pause, Queue, QueueQuery, QueueSummary},
     routes::{ListQueues, PauseQueue, ResumeQueue, ShowStats},
     stats::Stats,
+    status::QueueStatus,
 };
 
 use super::settings::{format_settings, retry_summary};
@@ -16,7 +17,7 @@ use crate::{
     exit::{Exit, Failure},
     output::{
         consumer::describe_consumer,
-        duration, print,
+        duration, one_line, print,
         table::{QueueRow, queue_table},
     },
 };
@@ -78,6 +79,7 @@ pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
     }
     let mut queues = all_queues(&client, prefix)?;
     queues.retain(|queue| queue.managed);
+    queues.sort_by_key(|queue| !queue.status.as_ref().is_some_and(|it| it.needs_attention));
     let rows = queues.iter().map(|queue| QueueRow {
         name: &queue.name,
         counts: [
@@ -88,10 +90,32 @@ pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
             queue.waiting,
         ],
         oldest_age_s: queue.oldest_age_s,
-        is_paused: queue.pause_left_s > 0,
+        note: list_note(queue),
     });
     print(&queue_table("queue", &rows.collect::<Vec<_>>()));
     Ok(())
+}
+
+/// The status, with its explanation if it needs attention, and the number of dead letters.
+fn list_note(queue: &QueueSummary) -> String {
+    let status = match &queue.status {
+        Some(status) if status.needs_attention => format_status(status),
+        Some(status) => status_name(status),
+        None if queue.pause_left_s > 0 => "paused".to_owned(),
+        None => String::new(),
+    };
+    match queue.dead {
+        0 => status,
+        dead => format!("{status} ({dead} dead)"),
+    }
+}
+
+fn status_name(status: &QueueStatus) -> String {
+    status.code.name().replace('_', " ")
+}
+
+fn format_status(status: &QueueStatus) -> String {
+    format!("{}: {}", status_name(status), one_line(&status.detail))
 }
 
 /// `trellis queues stats`
@@ -119,6 +143,15 @@ fn format_stats(stats: Stats) -> String {
         ", waiting {}, pause left {} s\n",
         queue.waiting, queue.pause_left_s
     );
+    if let Some(status) = &queue.status {
+        text += &format!("status: {}\n", format_status(status));
+    }
+    if queue.dead > 0 {
+        text += &format!(
+            "dead letters: {} (see `trellis queues causes`)\n",
+            queue.dead
+        );
+    }
     text.extend(queue.consumer.as_ref().map(describe_consumer));
     if let Some(rates) = stats.per_minute {
         let rates = [

@@ -48,7 +48,7 @@ pub struct WorkerArgs {
     queues: Vec<String>,
     /// Command to run with `sh -c` for each message. It reads the body from standard input, with TRELLIS_QUEUE,
     /// TRELLIS_MESSAGE_ID and TRELLIS_ATTEMPT set. Exit code 0 acknowledges the message; any other reports a failure.
-    /// It inherits the worker's environment, including TRELLIS_TOKEN.
+    /// It inherits the worker's environment, including TRELLIS_TOKEN. TRACEPARENT is set if the message has a trace.
     #[arg(long, value_name = "COMMAND")]
     exec: String,
     /// Maximum number of concurrent commands per queue.

@@ -9,7 +9,10 @@ use std::{
 };
 
 use base64::{DecodeError, Engine as _, engine::general_purpose::STANDARD};
-use trellis_api::messages::Message;
+use trellis_api::{
+    messages::Message,
+    trace::{TRACEPARENT, is_traceparent},
+};
 use trellis_types::limits::ERROR_BYTES_MAX;
 
 use super::{process::ProcessGroup, shutdown::Shutdown};
@@ -61,6 +64,13 @@ impl Script {
             .env("TRELLIS_ATTEMPT", message.attempt.to_string())
             .stdin(Stdio::piped())
             .stderr(Stdio::piped());
+        if let Some(trace) = message
+            .labels
+            .get(TRACEPARENT)
+            .filter(|trace| is_traceparent(trace))
+        {
+            command.env("TRACEPARENT", trace);
+        }
         let mut group = match ProcessGroup::spawn(&mut command) {
             Ok(group) => group,
             Err(error) => return Outcome::Failed(format!("cannot start sh: {error}")),

@@ -6,6 +6,7 @@ import { Act, Empty, Fault, Moment, exactly, preview } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { DASH, bytes, count, several, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
+import { Causes } from './causes.js';
 import { Change } from './change.js';
 
 /** @typedef {import('../types.js').Message} Message */
@@ -60,7 +61,11 @@ export function MessagesPage({ name, cluster, queue }) {
   filter.delete('cursor');
   const plan = (/** @type {import('./change.js').Verb} */ verb) =>
     setChange({ queue: name, verb, state, chosen: chosen.size ? [...chosen.values()] : undefined, filter });
+  const planCause = (/** @type {import('./change.js').Verb} */ verb, /** @type {string} */ cause) =>
+    setChange({ queue: name, verb, state, filter: new URLSearchParams({ cause }) });
+  const [changes, setChanges] = useState(0);
   const close = () => {
+    setChanges(changes + 1);
     setChange(undefined);
     setChosen(new Map());
     again();
@@ -70,6 +75,7 @@ export function MessagesPage({ name, cluster, queue }) {
   return html`<nav class="states" aria-label="State">
       ${STATES.map(([its, text]) => html`<a href=${inState(its)} aria-current=${its === state ? 'true' : undefined}>${text}</a>`)}
     </nav>
+    ${state === 'dead' && filter.size === 0 && html`<${Causes} key=${changes} name=${name} act=${planCause} />`}
     <${Filter} name=${name} asked=${asked} messages=${data?.messages ?? []} />
     <${Fault} problem=${problem} again=${again} />
     ${data?.messages.length
@@ -106,6 +112,8 @@ function Filter({ name, asked, messages }) {
     next.set('state', asked.get('state') ?? '');
     next.set('key', text('key'));
     next.set('reason', text('reason'));
+    next.set('error', text('error'));
+    next.set('cause', asked.get('cause') ?? '');
     if (text('minutes')) next.set('older_s', String(Math.round(Number(text('minutes')) * 60)));
     const [label, ...value] = text('label').split('=');
     if (label) next.set(`label.${label}`, value.join('='));
@@ -124,6 +132,7 @@ function Filter({ name, asked, messages }) {
     <datalist id="keys">${[...keys].map((key) => html`<option value=${key} />`)}</datalist>
     <label>Label <input name="label" list="labels" placeholder="name=value" pattern="[^=]+=.*" /></label>
     <datalist id="labels">${[...known].map((label) => html`<option value=${label} />`)}</datalist>
+    <label>Error contains <input name="error" maxlength="200" defaultValue=${asked.get('error') ?? ''} /></label>
     <label>Older than <input name="minutes" type="number" min="0" step="any" size="5" placeholder="minutes" defaultValue=${minutes} /></label>
     ${isDead &&
     html`<label>Reason
@@ -135,6 +144,7 @@ function Filter({ name, asked, messages }) {
     </label>`}
     <button>Filter</button>
     ${labels.map(([part, value]) => html`<a class="tag" href=${without(part)} title="Remove this filter">${part.slice(6)}=${value} ✕</a>`)}
+    ${asked.has('cause') && html`<a class="tag" href=${without('cause')} title="Remove this filter">${asked.get('cause')} ✕</a>`}
   </form>`;
 }
 

@@ -14,6 +14,7 @@ import { MessagesPage } from './messages.js';
 import { holdBack } from './queues.js';
 import { Send } from './send.js';
 import { SettingsPage } from './settings.js';
+import { deadLetters } from './status.js';
 
 /** @typedef {import('../types.js').Stats} Stats */
 /** @typedef {import('../types.js').Queue} Queue */
@@ -78,13 +79,15 @@ function Heading({ name, queue, again }) {
 
 /** @param {{stats: Stats}} props */
 function Now({ stats: { queue, totals, per_minute: rates } }) {
-  const { name, settings } = queue;
+  const { name, settings, status } = queue;
   const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
-  return html`<ul class="tiles">
+  const dead = deadLetters(queue);
+  return html`${status && html`<p class=${status.needs_attention ? 'health warn' : 'health'}>${status.detail}</p>`}
+    <ul class="tiles">
       <${Tile} label="ready" value=${count(queue.ready)} href=${inState('ready')} hint="Waiting for a worker" />
       <${Tile} label="delayed" value=${count(queue.delayed)} href=${inState('delayed')} hint="Scheduled for later delivery" />
       <${Tile} label="in flight" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Being processed by workers" />
-      <${Tile} label="buried" value=${count(queue.buried)} href=${inState('dead')} tone=${queue.buried ? 'warn' : ''} hint="Set aside until retried or deleted" />
+      <${Tile} label="dead letters" value=${count(dead)} href=${inState('dead')} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
       <${Tile} label="consumers waiting" value=${count(queue.waiting)} hint="Workers and webhook senders" />
       <${Tile} label="longest wait" value=${span(queue.oldest_age_s)} hint="Age of the oldest ready message" />
       <${Tile} label="total body size" value=${bytes(queue.bytes)} />

@@ -2,10 +2,11 @@
 
 import { ask, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
-import { Act, Command, Dialog, Empty, Fault, Field, Missing, Tile, Trend, say } from '../parts.js';
+import { Act, Command, Empty, Fault, Field, Missing, Tile, Trend, say } from '../parts.js';
 import { go, route, to } from '../route.js';
-import { count, pauseLeft, rate, several, span } from '../text.js';
+import { count, pauseLeft, rate, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
+import { Attention, StatusTag, backlog, deadLetters } from './status.js';
 
 /** @typedef {import('../types.js').Queues} Queues */
 /** @typedef {import('../types.js').Summary} Summary */
@@ -23,7 +24,7 @@ let sent = [];
 function remember({ totals, queues }) {
   for (const queue of queues) {
     const past = seen.get(queue.name) ?? [];
-    seen.set(queue.name, [...past.slice(1 - PAST), queue.ready + queue.delayed + queue.in_flight]);
+    seen.set(queue.name, [...past.slice(1 - PAST), backlog(queue) + queue.delayed + queue.in_flight]);
   }
   sent = [...sent.slice(1 - PAST), { at: Date.now(), sent: totals.sent }];
 }
@@ -44,7 +45,8 @@ export async function holdBack(name, pause) {
   say(pause ? `Paused ${name}: it accepts messages but delivers none` : `Resumed ${name}`);
 }
 
-export function QueuesPage() {
+/** @param {{NewQueue?: any}} props The dialog is loaded after this page. */
+export function QueuesPage({ NewQueue }) {
   const { query } = route.value;
   const asked = new URLSearchParams({ limit: '50' });
   for (const name of ['prefix', 'sort', 'cursor']) {
@@ -58,16 +60,18 @@ export function QueuesPage() {
     return found;
   }, asked.toString());
   const totals = data?.totals;
+  const dead = totals && totals.buried + (totals.ready_dead_letters ?? 0);
   return html`<div class="title">
       <h1>Queues</h1>
       <${Act} kind="first" does=${() => setNew(true)}>New queue<//>
     </div>
+    <${Attention} prefix=${query.get('prefix') ?? ''} />
     <ul class="tiles">
       <${Tile} label="queues and tubes" value=${count(totals?.queues)} />
-      <${Tile} label="ready" value=${count(totals?.ready)} hint="Waiting for a worker" />
+      <${Tile} label="ready" value=${count(totals && backlog(totals))} hint="Waiting for a worker" />
       <${Tile} label="delayed" value=${count(totals?.delayed)} hint="Scheduled for later delivery" />
       <${Tile} label="in flight" value=${count(totals?.in_flight)} hint="Being processed by workers" />
-      <${Tile} label="buried" value=${count(totals?.buried)} tone=${totals?.buried ? 'warn' : ''} hint="Set aside until retried or deleted" />
+      <${Tile} label="dead letters" value=${count(dead)} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
       <${Tile} label="consumers waiting" value=${count(totals?.waiting)} hint="Workers and webhook senders" />
       <${Tile} label="sent per second" value=${rate(pace())} hint="Average since this page was opened, over at most three minutes" />
     </ul>
@@ -76,7 +80,7 @@ export function QueuesPage() {
     <${Missing} groups=${data?.silent_groups} />
     ${problem?.code === 'not_allowed' && html`<${ByName} />`}
     ${data && html`<${List} found=${data} query=${query} again=${again} />`}
-    ${isNew && html`<${NewQueue} close=${() => setNew(false)} />`}`;
+    ${isNew && NewQueue && html`<${NewQueue} close=${() => setNew(false)} />`}`;
 }
 
 /** For a token that may see some queues, but not which there are. */
@@ -135,7 +139,7 @@ function List({ found, query, again }) {
           <th scope="col" class="number">Ready</th>
           <th scope="col" class="number">Delayed</th>
           <th scope="col" class="number">In flight</th>
-          <th scope="col" class="number">Buried</th>
+          <th scope="col" class="number">Dead</th>
           <th scope="col" class="number" >Failed in 1 h</th>
           <th scope="col" class="number">Consumers waiting</th>
           <th scope="col" class="number">Longest wait</th>
@@ -173,16 +177,17 @@ function Row({ queue, again }) {
       <a href=${to(['queues', name])}>${name}</a>
       ${!queue.managed && html` <span class="tag" title="A plain beanstalkd tube, without a queue policy">tube</span>`}
       ${isPaused && html` <span class="tag warn">${pauseLeft(queue.pause_left_s)}</span>`}
+      <${StatusTag} status=${queue.status} />
     </th>
-    ${number('ready', queue.ready, 'ready')}
+    ${number('ready', backlog(queue), 'ready')}
     ${number('delayed', queue.delayed, 'delayed')}
     ${number('in flight', queue.in_flight, 'in_flight')}
-    ${number('buried', queue.buried, 'dead')}
+    ${number('dead', deadLetters(queue), 'dead')}
     <td class=${`number ${failures ? 'error' : 'nothing'}`} data-label="failed" title="Failures in the last hour">
       ${failures ? html`<a href=${inState('dead')}>${count(failures)}</a>` : count(failures)}
     </td>
     <td class="number" data-label="consumers waiting">${count(queue.waiting)}</td>
-    <td class="number" data-label="longest wait">${span(queue.oldest_age_s)}</td>
+    <td class="number" data-label="longest wait">${span(backlog(queue) ? queue.oldest_age_s : null)}</td>
     <td class="chart"><${Trend} values=${seen.get(name) ?? []} label=${`Messages in ${name} since this page was opened`} /></td>
     <td class="actions">
       <${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting messages'}>
@@ -201,34 +206,4 @@ function First() {
       managed queue, which has retries and dead letters, and send it a message:</p>
     <${Command} text=${`curl -X PUT ${url}\ncurl ${url}/messages -H 'content-type: application/json' -d '{"body": {"to": "ann"}}'`} />
   </section>`;
-}
-
-/** @param {{close: () => void}} props */
-function NewQueue({ close }) {
-  const [name, setName] = useState('');
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const make = async (/** @type {Event} */ event) => {
-    event.preventDefault();
-    try {
-      await ask('PUT', at`/queues/${name}`, { json: {}, headers: { 'if-none-match': '*' } });
-      say(`Created ${name}`);
-      close();
-      go(to(['queues', name, 'settings']));
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  return html`<${Dialog} title="New queue" close=${close}>
-    <form onSubmit=${make}>
-      <${Field} label="Name" hint="Letters, digits and + / ; . $ _ ( ) -. An existing tube with this name is converted and keeps its jobs.">
-        <input required maxlength="200" autofocus value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} />
-      <//>
-      <p>By default, a failed message is retried ${several(3, 'time')}. You can change this on the next page.</p>
-      <${Fault} problem=${problem} />
-      <div class="buttons">
-        <button type="button" onClick=${close}>Cancel</button>
-        <button class="first">Create</button>
-      </div>
-    </form>
-  <//>`;
 }

@@ -6,7 +6,7 @@ use trellis_api::{Code, Problem};
 use trellis_queue::managed::{
     End, Message, Order, Policy, Refusal, Send, Sent, SetQueue, Settle, Settled, Settling,
 };
-use trellis_service::{LocalQueues, delete_queue_and_messages, purge_queue};
+use trellis_service::{AuditEntry, Caller, LocalQueues, delete_queue_and_messages, purge_queue};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::adf::{Action, Done, Request};
 
@@ -118,19 +118,36 @@ pub(super) async fn adopt(local: &LocalQueues, queue: &TubeName) -> Result<(), P
 }
 
 /// What concerns a queue as a whole.
-pub(super) async fn manage(local: &LocalQueues, request: &Request) -> Outcome {
+pub(super) async fn manage(local: &LocalQueues, caller: &Caller, request: &Request) -> Outcome {
     let queue = &request.queue;
+    let audit = |action: &str| AuditEntry::new(caller, format_args!("Adf {action} {queue}"));
     let done = match request.action {
         Action::Count => count(local, queue).await.map(Done::Counted),
-        Action::Clear => purge_queue(local, queue).await.map(Done::Counted),
-        Action::CreateQueue => match create(local, queue).await {
-            Ok(true) => Ok(Done::Plainly),
-            Ok(false) => return Err(format!("queue {queue} already exists")),
-            Err(problem) => Err(problem),
-        },
-        Action::DeleteQueue => delete_queue_and_messages(local, queue)
-            .await
-            .map(|()| Done::Plainly),
+        Action::Clear => {
+            let entry = audit("clear");
+            let purged = purge_queue(local, queue).await;
+            entry.finish_with(purged.as_ref().map(|count| Some(*count)));
+            purged.map(Done::Counted)
+        }
+        Action::CreateQueue => {
+            let entry = audit("createqueue");
+            let Some(created) = create(local, queue)
+                .await
+                .map(|is_new| is_new.then_some(()))
+                .transpose()
+            else {
+                entry.finish(&Code::Conflict.name(), None);
+                return Err(format!("queue {queue} already exists"));
+            };
+            entry.finish_with(created.as_ref().map(|()| None));
+            created.map(|()| Done::Plainly)
+        }
+        Action::DeleteQueue => {
+            let (entry, messages) = (audit("deletequeue"), local.backlog(queue));
+            let deleted = delete_queue_and_messages(local, queue).await;
+            entry.finish_with(deleted.as_ref().map(|()| messages));
+            deleted.map(|()| Done::Plainly)
+        }
         // The others name a message.
         _ => Err(Problem::unexpected()),
     };

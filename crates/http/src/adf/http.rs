@@ -92,7 +92,7 @@ pub(super) async fn ask(
                         .next()
                         .unwrap_or_else(|| Err("the push returned no result".to_owned()))
                 }
-                _ => manage(&adf.local, &request).await,
+                _ => manage(&adf.local, &caller, &request).await,
             };
             match encoding.answer(&request, &said) {
                 Ok(answer) => answer,

@@ -205,7 +205,7 @@ impl Connection {
                     Ok(()) => continue,
                     Err(why) => vec![Err(why)],
                 },
-                _ => vec![manage(&self.adf.local, &alike[0]).await],
+                _ => vec![manage(&self.adf.local, &self.caller, &alike[0]).await],
             };
             for (request, said) in alike.iter().zip(&said) {
                 // Only a pulled message could be unsayable.

@@ -9,7 +9,7 @@ use axum::{
     response::Response,
 };
 use trellis_api::Problem;
-use trellis_service::{AccessControl, Denied, Permission};
+use trellis_service::{AccessControl, AuditEntry, Denied, Permission};
 
 use super::actions::error_response;
 use crate::{
@@ -50,13 +50,9 @@ pub(crate) async fn require_admin(
     if let Err(refused) = caller.check(Permission::Cluster) {
         return deny(refused);
     }
-    tracing::info!(
-        by = caller.name(),
-        from = %caller.address(),
-        "{} {}",
-        request.method(),
-        request.uri().path()
-    );
+    // Logged in advance, because some of these requests stop the process.
+    let operation = format!("{} {}", request.method(), request.uri().path());
+    AuditEntry::new(&caller, operation).finish("accepted", None);
     next.run(request).await
 }
 

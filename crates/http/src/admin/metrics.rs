@@ -36,6 +36,8 @@ pub struct Metrics {
     pub tls: Vec<PortFigures>,
     /// Counters of the busiest queues.
     pub queues: Vec<QueueMetrics>,
+    /// The number of all queues and tubes, by status code.
+    pub statuses: Vec<(String, u64)>,
 }
 
 /// The counters of one queue since it was created.
@@ -145,6 +147,7 @@ impl Collector for Metrics {
         self.encode_peers(&mut encoder)?;
         self.encode_tls(&mut encoder)?;
         self.encode_queues(&mut encoder)?;
+        self.encode_statuses(&mut encoder)?;
         self.encode_tubes(&mut encoder)
     }
 }
@@ -226,6 +229,20 @@ impl Metrics {
                     .encode_family(&[("queue", queue.name.as_str()), ("event", *event)])?
                     .encode_counter::<NoLabelSet, _, u64>(count, None)?;
             }
+        }
+        Ok(())
+    }
+
+    fn encode_statuses(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        if self.statuses.is_empty() {
+            return Ok(());
+        }
+        let help = "Queues and plain tubes by status";
+        let mut queues = encoder.encode_descriptor("queues", help, None, MetricType::Gauge)?;
+        for (status, count) in &self.statuses {
+            queues
+                .encode_family(&[("status", status.as_str())])?
+                .encode_gauge(&to_gauge(*count))?;
         }
         Ok(())
     }
@@ -355,6 +372,7 @@ mod tests {
                 name: "mail".into(),
                 messages: vec![("sent", 12)],
             }],
+            statuses: vec![("paused".into(), 14)],
         }));
         let mut text = String::new();
         encode_registry(&mut text, &registry).expect("a string takes everything");
@@ -374,6 +392,7 @@ mod tests {
             "trellis_other_tubes_jobs{state=\"ready\"} 9",
             "trellis_client_errors_total{reply=\"NOT_FOUND\"} 10",
             "trellis_queue_messages_total{queue=\"mail\",event=\"sent\"} 12",
+            "trellis_queues{status=\"paused\"} 14",
             "trellis_cluster_info{cluster=\"c0\"} 1",
             "trellis_tls_certificate_end_seconds{port=\"peers\"} 11",
             "trellis_tls_reload_failed{port=\"peers\"} 1",

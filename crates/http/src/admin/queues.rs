@@ -103,6 +103,7 @@ async fn list(
                 prefix: &params.prefix,
                 after: &params.cursor,
                 seen: None,
+                narrow: None,
             };
             members.queues(filter, order, limit)
         }
@@ -118,6 +119,8 @@ async fn list(
             None => silent_groups.push(group),
         }
     }
+    // This port needs no token, and a status quotes keys and errors.
+    page.queues.iter_mut().for_each(|queue| queue.status = None);
     Some(Page {
         page,
         silent_groups,

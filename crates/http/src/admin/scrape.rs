@@ -1,5 +1,7 @@
 //! `GET /metrics`
 
+use std::sync::Arc;
+
 use axum::{
     extract::State,
     http::header,
@@ -10,6 +12,7 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family},
     registry::Registry,
 };
+use tokio::sync::Mutex;
 use trellis_service::Overload;
 
 use super::view::View;
@@ -17,7 +20,14 @@ use super::view::View;
 pub(crate) async fn metrics(State(view): State<View>) -> Response {
     let mut text = String::with_capacity(16 * 1024);
     let mut gathered = Registry::with_prefix("trellis");
-    if let Some(metrics) = (view.metrics)() {
+    // Collecting visits every tube. Probes must not wait for that, and scrapes take turns.
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let (turn, collect) = (TURN.lock().await, Arc::clone(&view.metrics));
+    let collected = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        collect()
+    });
+    if let Ok(Some(metrics)) = collected.await {
         gathered.register_collector(Box::new(metrics));
     }
     let refusals = Family::<[(&str, &str); 1], Counter>::default();

@@ -341,6 +341,11 @@ impl Core {
         self.0.with_origin(|origin| origin.counters)
     }
 
+    /// The messages that all queues have dropped, and that have expired, since this node started serving.
+    pub fn discarded(&self) -> (u64, u64) {
+        self.0.discards.lock().totals
+    }
+
     /// A short look at the replicated state as this node has applied it; `None` before the start.
     /// Apply waits meanwhile.
     pub fn look<R>(&self, look: impl FnOnce(&trellis_queue::Machine) -> R) -> Option<R> {

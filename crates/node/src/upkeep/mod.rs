@@ -29,7 +29,7 @@ pub use health::{CHECKS, Check, Health};
 pub use leaving::DRAINED;
 pub(crate) use leaving::Leaving;
 pub(crate) use observer::{EntryObserver, Observed};
-pub use queues::{QueueFilter, QueueOrder, QueuePage, QueueStatus, QueueTotals};
+pub use queues::{QueueFilter, QueueOrder, QueuePage};
 pub(crate) use reports::report;
 pub(crate) use snapshots::{LogView, SnapshotPolicy};
 pub(crate) use stall::{Progress, StallVerdict, StallWatch};

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
+use trellis_api::queues::{QueueSummary, QueueTotals};
 use trellis_consensus::Consensus;
 use trellis_queue::{Machine, TubeView};
 use trellis_types::{Timestamp, TubeName};
@@ -27,7 +28,7 @@ pub enum QueueOrder {
 }
 
 impl QueueOrder {
-    fn sort(self, queues: &mut [QueueStatus]) {
+    fn sort(self, queues: &mut [QueueSummary]) {
         match self {
             Self::Name => queues.sort_by(|a, b| a.name.cmp(&b.name)),
             Self::Backlog => queues.sort_by_key(|queue| Reverse(queue.ready)),
@@ -37,79 +38,37 @@ impl QueueOrder {
     }
 }
 
-/// Jobs of one tube. For people and programs; fields may be added.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QueueStatus {
-    /// The tube.
-    pub name: String,
-    /// Whether it has settings of its own.
-    pub managed: bool,
-    /// Jobs that wait for a worker.
-    pub ready: u64,
-    /// Jobs that are not due yet.
-    pub delayed: u64,
-    /// Jobs that a worker holds.
-    pub in_flight: u64,
-    /// Jobs that were put aside.
-    pub buried: u64,
-    /// Workers that wait for a job of it.
-    pub waiting: u64,
-    /// Seconds since the oldest ready job was put; `None` if there is none.
-    pub oldest_age_s: Option<u64>,
-    /// Seconds until its pause ends; 0 if it is not paused.
-    pub pause_left_s: u64,
-    /// Failures within the last hour; `None` for a plain tube.
-    pub failures_last_hour: Option<u64>,
+fn add_totals(totals: &mut QueueTotals, other: &QueueTotals) {
+    totals.queues += other.queues;
+    totals.ready += other.ready;
+    totals.delayed += other.delayed;
+    totals.in_flight += other.in_flight;
+    totals.buried += other.buried;
+    totals.waiting += other.waiting;
+    totals.sent += other.sent;
+    totals.ready_dead_letters += other.ready_dead_letters;
 }
 
-/// The same of all tubes together.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QueueTotals {
-    /// How many there are.
-    pub queues: u64,
-    /// Jobs that wait for a worker.
-    pub ready: u64,
-    /// Jobs that are not due yet.
-    pub delayed: u64,
-    /// Jobs that a worker holds.
-    pub in_flight: u64,
-    /// Jobs that were put aside.
-    pub buried: u64,
-    /// Workers that wait for a job.
-    pub waiting: u64,
-    /// Jobs that were put since the cluster began.
-    pub sent: u64,
-}
-
-impl QueueTotals {
-    fn add(&mut self, view: &TubeView) {
-        self.queues += 1;
-        self.ready += view.ready;
-        self.delayed += view.delayed;
-        self.in_flight += view.reserved;
-        self.buried += view.buried;
-        self.waiting += view.waiting;
-        self.sent += view.total_jobs;
-    }
-
-    fn add_all(&mut self, other: &Self) {
-        self.queues += other.queues;
-        self.ready += other.ready;
-        self.delayed += other.delayed;
-        self.in_flight += other.in_flight;
-        self.buried += other.buried;
-        self.waiting += other.waiting;
-        self.sent += other.sent;
+fn totals_of(machine: &Machine, view: &TubeView) -> QueueTotals {
+    QueueTotals {
+        queues: 1,
+        ready: view.ready,
+        delayed: view.delayed,
+        in_flight: view.reserved,
+        buried: view.buried,
+        waiting: view.waiting,
+        sent: view.total_jobs,
+        ready_dead_letters: machine.dead_letter_counts(&view.name).ready,
     }
 }
 
 /// Some tubes, and whether there are more.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct QueuePage {
     /// Of all tubes, whatever the page shows.
     pub totals: QueueTotals,
     /// In the order that was asked for.
-    pub queues: Vec<QueueStatus>,
+    pub queues: Vec<QueueSummary>,
     /// Behind which name the next page begins; `None` at the end, and in any order but that of names.
     pub next: Option<String>,
 }
@@ -117,7 +76,7 @@ pub struct QueuePage {
 impl QueuePage {
     /// Adds the same page of another group: then this one has the first `limit` of both.
     pub fn add(&mut self, other: Self, order: QueueOrder, limit: usize) {
-        self.totals.add_all(&other.totals);
+        add_totals(&mut self.totals, &other.totals);
         self.queues.extend(other.queues);
         order.sort(&mut self.queues);
         let more = self.next.is_some() || other.next.is_some() || self.queues.len() > limit;
@@ -126,6 +85,9 @@ impl QueuePage {
         self.next = last.filter(|_| more && order == QueueOrder::Name);
     }
 }
+
+/// Removes unwanted tubes from a part of the list.
+type Narrow<'a> = &'a dyn Fn(&mut Vec<QueueSummary>);
 
 /// Which tubes are wanted.
 #[derive(Clone, Copy)]
@@ -136,6 +98,8 @@ pub struct QueueFilter<'a> {
     pub after: &'a str,
     /// Which may be seen; `None` is all. Others are not even counted.
     pub seen: Option<&'a dyn Fn(&str) -> bool>,
+    /// Called while the state is not locked.
+    pub narrow: Option<Narrow<'a>>,
 }
 
 impl QueueFilter<'_> {
@@ -156,13 +120,16 @@ impl Members {
         };
         let now = self.0.core.get().and_then(|core| core.cluster_time());
         let now = now.unwrap_or_default();
-        let mut queues: Vec<QueueStatus> = Vec::new();
+        let mut queues: Vec<QueueSummary> = Vec::new();
         let mut more = false;
         let mut seen = Seen::default();
         for begin in (0..).step_by(TUBES_IN_A_LOOK) {
             let Some(mut found) = look(consensus, begin, filter, order, now, &mut seen) else {
                 break;
             };
+            if let Some(narrow) = filter.narrow {
+                narrow(&mut found);
+            }
             queues.append(&mut found);
             order.sort(&mut queues);
             more |= queues.len() > limit;
@@ -209,7 +176,7 @@ fn look(
     order: QueueOrder,
     now: Timestamp,
     seen: &mut Seen,
-) -> Option<Vec<QueueStatus>> {
+) -> Option<Vec<QueueSummary>> {
     consensus.with_machine(|machine| {
         let now = now.max(machine.now());
         let mut tubes = machine.tubes().skip(begin).take(TUBES_IN_A_LOOK).peekable();
@@ -224,7 +191,7 @@ fn look(
                 && filter.sees(tube)
                 && let Some(view) = machine.tube(tube, now)
             {
-                seen.totals.add(&view);
+                add_totals(&mut seen.totals, &totals_of(machine, &view));
             }
             let queue = filter.wants(tube).then(|| status(machine, tube, now));
             let queue = queue.flatten().map(|queue| match order {
@@ -249,9 +216,10 @@ fn is_of_another(machine: &Machine, tube: &TubeName) -> bool {
     table.owner(tube) != machine.group() && !has_jobs()
 }
 
-fn status(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<QueueStatus> {
+fn status(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<QueueSummary> {
     let view = machine.tube(tube, now)?;
-    Some(QueueStatus {
+    let dead_letters = machine.dead_letter_counts(tube);
+    Some(QueueSummary {
         name: view.name.as_str().to_owned(),
         managed: machine.is_queue(tube),
         ready: view.ready,
@@ -262,11 +230,14 @@ fn status(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<QueueSta
         oldest_age_s: machine.oldest_ready(tube).map(|put| now.seconds_since(put)),
         pause_left_s: view.pause_left_seconds,
         failures_last_hour: None,
+        dead: view.buried + dead_letters.elsewhere,
+        ready_dead_letters: dead_letters.ready,
+        status: None,
     })
 }
 
 /// An hour has many steps, so only those are counted that are shown or sorted by it.
-fn with_failures(machine: &Machine, mut queue: QueueStatus) -> QueueStatus {
+fn with_failures(machine: &Machine, mut queue: QueueSummary) -> QueueSummary {
     let name = TubeName::parse(queue.name.as_bytes()).ok();
     queue.failures_last_hour = name.and_then(|name| machine.failures_lately(&name, machine.now()));
     queue
@@ -282,6 +253,7 @@ fn totals(machine: &Machine) -> QueueTotals {
         buried: server.buried,
         waiting: server.waiting,
         sent: server.total_jobs,
+        ready_dead_letters: machine.ready_dead_letters(),
     }
 }
 
@@ -291,17 +263,10 @@ mod tests {
 
     /// A page of tubes with so many ready jobs, as the group that has them tells it.
     fn page(tubes: &[(&str, u64)], order: QueueOrder, after: &str, limit: usize) -> QueuePage {
-        let queue = |(name, ready): &(&str, u64)| QueueStatus {
+        let queue = |(name, ready): &(&str, u64)| QueueSummary {
             name: (*name).to_owned(),
-            managed: false,
             ready: *ready,
-            delayed: 0,
-            in_flight: 0,
-            buried: 0,
-            waiting: 0,
-            oldest_age_s: None,
-            pause_left_s: 0,
-            failures_last_hour: None,
+            ..QueueSummary::default()
         };
         let mut queues: Vec<_> = tubes.iter().map(queue).collect();
         let totals = QueueTotals {

@@ -24,6 +24,9 @@ pub(crate) use scheduler::{run, send_now};
 pub use timing::{BadTiming, Timing};
 pub(crate) use url_change::finish_url_change;
 
+/// For how many seconds a missed run is reported.
+const MISSED_REPORTED_FOR: i64 = 3_600;
+
 /// A schedule, as it is kept. What a newer release wrote stays.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
@@ -44,6 +47,9 @@ pub struct Schedule {
     /// What became of the last time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Last>,
+    /// When a run was last found to be late, in seconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    missed_at: Option<i64>,
     /// A URL that was saved with this schedule and has not been set on its queue yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_url: Option<String>,
@@ -138,6 +144,7 @@ impl Schedule {
             paused: false,
             next,
             last: None,
+            missed_at: None,
             pending_url: None,
             others: Map::new(),
         })
@@ -172,7 +179,17 @@ impl Schedule {
         if self.timing == previous.timing && !previous.paused && previous.next.is_some() {
             self.next = previous.next;
         }
-        self.last = previous.last;
+        (self.last, self.missed_at) = (previous.last, previous.missed_at);
+    }
+
+    /// Whether a run is overdue, or was late or left out within the last hour.
+    pub fn has_missed_run(&self, now: i64) -> bool {
+        let is_overdue = self.next.is_some_and(|due| due < now - scheduler::LATE_MAX);
+        !self.paused
+            && (is_overdue
+                || self
+                    .missed_at
+                    .is_some_and(|at| now < at + MISSED_REPORTED_FOR))
     }
 
     fn outcomes(&self, machine: &Machine) -> Option<Outcomes> {

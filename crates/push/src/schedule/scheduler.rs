@@ -16,7 +16,7 @@ use crate::outgoing::{self, Outgoing};
 /// Between two looks at what schedules there are.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How late a message may be, in seconds, before its time counts as missed.
-const LATE_MAX: i64 = 60;
+pub(super) const LATE_MAX: i64 = 60;
 /// How soon a message is tried again that was refused.
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 /// The same when its time is missed.
@@ -207,6 +207,7 @@ fn due(schedule: &Schedule, now: i64) -> Option<Step> {
         schedule: Schedule {
             next,
             last: Some(last),
+            missed_at: is_missed.then_some(now).or(schedule.missed_at),
             ..schedule.clone()
         },
         sends,
@@ -384,6 +385,16 @@ mod tests {
         let (sent, schedule) = play(each_minute(Missed::Once, 0), 0, 60 * MINUTE);
         assert_eq!(sent, 60);
         assert_eq!(schedule.next, Some(61 * MINUTE));
+    }
+
+    #[test]
+    fn a_missed_run_is_reported_for_an_hour_though_later_runs_are_punctual() {
+        let (_, punctual) = play(each_minute(Missed::Once, 0), 0, 10 * MINUTE);
+        assert!(!punctual.has_missed_run(12 * MINUTE));
+        assert!(punctual.has_missed_run(12 * MINUTE + 1));
+        let (_, recovered) = play(punctual, 20 * MINUTE, 79 * MINUTE);
+        assert!(recovered.has_missed_run(79 * MINUTE));
+        assert!(!recovered.has_missed_run(80 * MINUTE));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use jiff::fmt::rfc2822::DateTimeParser;
 use reqwest::{Client, Response, StatusCode, Url, header, redirect};
+use trellis_api::trace::TRACEPARENT;
 use trellis_types::{JobId, TubeName, limits};
 
 use super::{
@@ -84,6 +85,8 @@ pub(crate) struct WebhookRequest {
     pub(crate) attempt: u32,
     pub(crate) queue: TubeName,
     pub(crate) body: Bytes,
+    /// A valid `traceparent`.
+    pub(crate) trace: Option<String>,
     pub(crate) url: Url,
     pub(crate) secrets: Vec<Secret>,
     pub(crate) headers: Headers,
@@ -182,6 +185,12 @@ impl Sender {
         let mut request = http::Request::post(webhook.url.as_str());
         for (name, value) in webhook.headers.iter() {
             request = request.header(name, value);
+        }
+        // Receivers ignore a repeated `traceparent`, so a custom one takes precedence.
+        if let Some(trace) = webhook.trace
+            && webhook.headers.iter().all(|(name, _)| name != TRACEPARENT)
+        {
+            request = request.header(TRACEPARENT, trace);
         }
         let request = request
             .header(header::CONTENT_TYPE, kind)
@@ -458,6 +467,7 @@ mod tests {
             attempt: 1,
             queue: TubeName::default_tube(),
             body: Bytes::from_static(b"1"),
+            trace: None,
             url: url.parse().expect("a URL"),
             secrets: Vec::new(),
             headers: Headers::default(),

@@ -188,6 +188,18 @@ impl Dispatcher {
             .clone()
     }
 
+    pub(crate) fn done_at_failure(&self, queue: &TubeName) -> Option<u64> {
+        Some(
+            *self
+                .workers
+                .lock()
+                .get(queue)?
+                .queue_worker
+                .done_at_failure
+                .lock(),
+        )
+    }
+
     /// Counts the queues whose circuit breaker currently blocks deliveries.
     fn blocked_count(&self) -> usize {
         let now = Instant::now();

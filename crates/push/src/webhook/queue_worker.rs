@@ -8,6 +8,7 @@ use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, watch},
     time::{Instant, sleep},
 };
+use trellis_api::trace::{TRACEPARENT, is_traceparent};
 use trellis_node::{CommandError, Delivered, Unanswered, Worker, load_body};
 use trellis_queue::{
     LEVEL_3, Machine,
@@ -50,6 +51,8 @@ pub(crate) struct QueueWorker {
     pub(crate) endpoint: Endpoint,
     /// The latest error since the last success.
     pub(crate) last_error: Mutex<Option<String>>,
+    /// The queue's count of finished messages at the latest failure.
+    pub(crate) done_at_failure: Mutex<u64>,
     /// Ends a pause when the breaker closes.
     recovered: Notify,
     /// One permit reserved for this queue, so that slow receivers of other queues cannot starve it.
@@ -73,6 +76,7 @@ impl QueueWorker {
             breaker: Mutex::default(),
             endpoint,
             last_error: Mutex::default(),
+            done_at_failure: Mutex::default(),
             recovered: Notify::new(),
             reserved: Arc::new(Semaphore::new(1)),
             next_permit: Mutex::default(),
@@ -280,11 +284,14 @@ impl QueueWorker {
             return;
         };
         let timeout = Duration::from_secs(config.timeout.0.into());
+        let mut labels = message.labels.into_iter();
+        let trace = labels.find(|(name, value)| name == TRACEPARENT && is_traceparent(value));
         let webhook = WebhookRequest {
             job: message.job,
             attempt: message.attempt,
             queue: self.queue.clone(),
             body,
+            trace: trace.map(|(_, value)| value),
             url: config.endpoint.url,
             secrets: config.secrets,
             headers: config.headers,
@@ -340,6 +347,7 @@ impl QueueWorker {
         else {
             return release(Duration::ZERO, Order::Own);
         };
+        *self.done_at_failure.lock() = done;
         match outcome {
             DeliveryOutcome::Done => End::Done,
             DeliveryOutcome::Rejected { error } => {

@@ -98,6 +98,9 @@ impl Machine {
         };
         self.shift(id, state, |job| job.reserves = attempt);
         self.started(id, tube, body_bytes);
+        if let Some(tube) = self.tubes.get_mut(tube) {
+            tube.last_reserved.0 = self.meta.now;
+        }
         Some(attempt)
     }
 

@@ -33,6 +33,18 @@ pub(super) struct Tube {
     pub(super) bytes: u64,
     /// What makes it a queue, if it is one.
     pub(super) managed: Option<Box<Managed>>,
+    pub(super) last_reserved: LastReserved,
+}
+
+/// When this process last saw a job of a tube reserved. It is not replicated state: it is neither stored nor compared, so
+/// `apply` must not read it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LastReserved(pub(super) Timestamp);
+
+impl PartialEq for LastReserved {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 impl Tube {
@@ -52,6 +64,7 @@ impl Tube {
             buried: BTreeMap::new(),
             bytes: 0,
             managed: None,
+            last_reserved: LastReserved::default(),
         }
     }
 

@@ -18,4 +18,6 @@ pub use row::{
     DocumentKind, DocumentRow, History, HistoryRow, LaneId, LaneRow, Memo, MemoRow, PullTerms,
     Queue, QueueRow, Reason, Remembered, Span, Step, Totals,
 };
-pub use view::{KeyView, ManagedView, MessageView, QueueView};
+pub use view::{
+    Activity, DeadLetterCounts, KeyView, ManagedView, MessageView, Obstacle, QueueView,
+};

@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 
-use super::{Death, Phase, Policy, Totals};
+use super::{Death, Phase, Policy, Rate, Refusal, Totals};
 
 /// What can be said of a queue, or of a plain tube, at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +26,46 @@ pub struct QueueView {
     pub waiting: u64,
     /// Seconds of a running pause that are left.
     pub paused: Option<u64>,
+}
+
+/// The facts that explain whether a queue or plain tube is delivering.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Activity {
+    /// Its settings and counts.
+    pub queue: QueueView,
+    /// The limit that holds back all of its ready messages.
+    pub obstacle: Option<Obstacle>,
+    /// Why a managed queue would refuse even the smallest message.
+    pub refusal: Option<Refusal>,
+    /// When a delivery last started, as far as this process has seen; otherwise 0.
+    pub last_reserved: Timestamp,
+    /// See [`DeadLetterCounts::ready`].
+    pub ready_dead_letters: u64,
+}
+
+/// A limit that prevents deliveries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// This many messages may be in flight.
+    Concurrency(u32),
+    /// The rate limit is used up.
+    Rate(Rate),
+    /// Every ready message waits for another message of its key.
+    Key {
+        /// One of these keys.
+        key: String,
+        /// The message that it waits for, unless too many delayed ones precede that.
+        behind: Option<Box<MessageView>>,
+    },
+}
+
+/// Dead letters that are in another queue than the one in which they failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeadLetterCounts {
+    /// Those that failed in this queue.
+    pub elsewhere: u64,
+    /// Those that are ready in this queue. A lower bound if it also has other messages that are not ready.
+    pub ready: u64,
 }
 
 /// What only a queue has.

@@ -178,8 +178,9 @@ async fn act_on_selection(
     let original = selection.clone();
     let begin = Instant::now();
     let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
-    while jobs.len() < CHANGED_MAX as usize && begin.elapsed() < SEARCH_TIMEOUT {
-        let capacity = CHANGED_MAX as usize - jobs.len();
+    let changed_max = CHANGED_MAX.min(selection.allowance()) as usize;
+    while jobs.len() < changed_max && begin.elapsed() < SEARCH_TIMEOUT {
+        let capacity = changed_max - jobs.len();
         // A deletion searches again, so it can skip what does not fit; it also reads past what it has collected.
         let max = if is_delete { PAGE } else { PAGE.min(capacity) };
         match selection.next(local, max, in_flight).await? {

@@ -21,6 +21,8 @@ use crate::{
     local::{LocalQueues, StateView},
 };
 
+/// Starts a token whose filter earlier releases would ignore, so that they refuse it instead of acting on all messages.
+const NEW_FILTER_PREFIX: &str = "3.";
 const LIFETIME_MS: u64 = 3_600_000;
 /// The number of messages returned as a sample.
 const SAMPLE: usize = 5;
@@ -54,6 +56,7 @@ pub(crate) async fn select(
         selection.count += count as u64;
         sample.extend(found);
     }
+    selection.is_counted = is_complete && selection.filters_errors();
     let is_dead = body.state == Some(MessageState::Dead);
     let result = cx.local.read_linearizable(move |replica| {
         // The sample comes from earlier reads. Asking for the body of a message that is gone by now would look like
@@ -102,6 +105,9 @@ pub(crate) struct Selection {
     /// The version of the queue whose deletion this selection has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deleting: Option<u64>,
+    /// Whether `count` limits the action. A filter on errors would otherwise also match messages that fail later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_counted: bool,
 }
 
 /// The progress of the search for keyed messages.
@@ -153,6 +159,7 @@ impl Selection {
             covered: None,
             keyed: KeyedSearch::default(),
             deleting: None,
+            is_counted: false,
         })
     }
 
@@ -178,7 +185,9 @@ impl Selection {
     ) -> Result<Self, Problem> {
         let invalid =
             |detail: &str| Problem::new(Code::SelectionNeeded, detail).with_field("selection");
-        let json = URL_SAFE_NO_PAD.decode(text).ok();
+        let json = URL_SAFE_NO_PAD
+            .decode(text.strip_prefix(NEW_FILTER_PREFIX).unwrap_or(text))
+            .ok();
         let selection = json.and_then(|json| serde_json::from_slice::<Self>(&json).ok());
         let selection = selection
             .ok_or_else(|| invalid("invalid selection: create one with POST …/selections"))?;
@@ -192,7 +201,25 @@ impl Selection {
     }
 
     pub(crate) fn text(&self) -> String {
-        URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).unwrap_or_default())
+        let mut text = String::from(if self.filters_errors() {
+            NEW_FILTER_PREFIX
+        } else {
+            ""
+        });
+        URL_SAFE_NO_PAD.encode_string(serde_json::to_vec(self).unwrap_or_default(), &mut text);
+        text
+    }
+
+    fn filters_errors(&self) -> bool {
+        self.filter.error.is_some() || self.filter.cause.is_some()
+    }
+
+    /// How many more messages may be changed.
+    pub(crate) fn allowance(&self) -> u64 {
+        match self.is_counted {
+            true => self.count.saturating_sub(self.done),
+            false => u64::MAX,
+        }
     }
 
     pub(crate) fn queue(&self) -> &TubeName {
@@ -224,7 +251,11 @@ impl Selection {
     pub(crate) fn left(&self) -> u64 {
         match self.state(true) {
             None => 0,
-            Some(_) => self.count.saturating_sub(self.done).max(1),
+            Some(_) => self
+                .count
+                .saturating_sub(self.done)
+                .max(1)
+                .min(self.allowance()),
         }
     }
 
@@ -289,7 +320,7 @@ impl Selection {
                 None => return Ok(false),
             }
         }
-        self.covered = Some(arrivals);
+        (self.covered, self.is_counted) = (Some(arrivals), false);
         (self.state, self.filter, self.made.1) = (None, Filter::default(), u64::MAX);
         Ok(true)
     }

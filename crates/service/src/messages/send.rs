@@ -10,6 +10,7 @@ use trellis_api::{
     messages::MessageState,
     routes,
     send::{Dedup, DedupMode, NewMessage, SendStatus, SentMessage, SentMessages},
+    trace::{TRACEPARENT, is_traceparent},
 };
 use trellis_queue::managed::{self, Order, Sent};
 use trellis_types::{JobId, Priority, TubeName, limits};
@@ -51,7 +52,17 @@ pub(crate) async fn send(
             false => problem,
         })
     });
-    let messages = messages.collect::<Result<Vec<_>, _>>()?;
+    let mut messages = messages.collect::<Result<Vec<_>, _>>()?;
+    let trace = cx
+        .raw
+        .headers
+        .get(TRACEPARENT)
+        .and_then(|value| value.to_str().ok());
+    if let Some(trace) = trace.filter(|trace| is_traceparent(trace)) {
+        messages
+            .iter_mut()
+            .for_each(|message| add_trace(&mut message.labels, trace));
+    }
     let bytes: usize = messages.iter().map(|message| message.body.len()).sum();
     if bytes > limits::BATCH_OF_MESSAGES_BYTES_MAX {
         let max = limits::BATCH_OF_MESSAGES_BYTES_MAX;
@@ -64,6 +75,21 @@ pub(crate) async fn send(
         messages,
     };
     respond(cx.local, &queue, &cx.local.execute(send).await?)
+}
+
+/// Instrumented clients send the header unasked, so it never causes a refusal or replaces a label.
+fn add_trace(labels: &mut Vec<(String, String)>, trace: &str) {
+    let used: usize = labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
+    let fits = labels.len() < limits::LABELS_MAX
+        && used + TRACEPARENT.len() + trace.len() <= limits::LABELS_BYTES_MAX;
+    if let Err(index) = labels.binary_search_by(|(name, _)| name.as_str().cmp(TRACEPARENT))
+        && fits
+    {
+        labels.insert(index, (TRACEPARENT.to_owned(), trace.to_owned()));
+    }
 }
 
 fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {

@@ -3,12 +3,13 @@
 use trellis_api::{
     Problem, Request,
     fields::within,
-    queues::{QueueSummary, QueueTotals, Queues, Sort},
+    queues::{QueueSummary, Queues, Sort},
     routes,
     tokens::Access,
 };
-use trellis_node::upkeep::{QueueFilter, QueueOrder, QueuePage, QueueStatus};
+use trellis_node::upkeep::{QueueFilter, QueueOrder, QueuePage};
 
+use super::status::add_statuses;
 use crate::{auth::permissions::Permission, context::Context, routing::fan_out::GROUP_TIMEOUT};
 
 const LIMIT_MAX: u32 = 100;
@@ -29,15 +30,27 @@ pub(crate) async fn list(
     let node = cx.local.node()?;
     let own = async {
         cx.local.catch_up().await?;
-        let (members, caller) = (node.members().clone(), cx.caller.clone());
+        let (node, push, caller) = (node.clone(), cx.local.push()?.clone(), cx.caller.clone());
         let reading = tokio::task::spawn_blocking(move || {
             let may_read = |queue: &str| caller.may(Permission::Queue(Access::Read, queue));
+            let keep_troubled = |queues: &mut Vec<QueueSummary>| {
+                queues.retain(|queue| queue.managed || queue.ready > 0);
+                add_statuses(&node, &push, queues);
+                queues.retain(|queue| queue.status.as_ref().is_some_and(|it| it.needs_attention));
+            };
             let filter = QueueFilter {
                 prefix: &query.prefix,
                 after: &query.cursor,
                 seen: (!may_read("*")).then_some(&may_read as &dyn Fn(&str) -> bool),
+                narrow: query
+                    .needs_attention
+                    .then_some(&keep_troubled as &dyn Fn(&mut Vec<QueueSummary>)),
             };
-            members.queues(filter, order, limit)
+            let mut page = node.members().queues(filter, order, limit);
+            if !query.needs_attention {
+                add_statuses(&node, &push, &mut page.queues);
+            }
+            page
         });
         reading.await.map_err(|_| Problem::unexpected())
     };
@@ -52,32 +65,9 @@ pub(crate) async fn list(
         next,
     } = all;
     Ok(Queues {
-        totals: QueueTotals {
-            queues: totals.queues,
-            ready: totals.ready,
-            delayed: totals.delayed,
-            in_flight: totals.in_flight,
-            buried: totals.buried,
-            waiting: totals.waiting,
-            sent: totals.sent,
-        },
-        queues: queues.into_iter().map(summary).collect(),
+        totals,
+        queues,
         next,
         silent_groups,
     })
-}
-
-fn summary(queue: QueueStatus) -> QueueSummary {
-    QueueSummary {
-        name: queue.name,
-        managed: queue.managed,
-        ready: queue.ready,
-        delayed: queue.delayed,
-        in_flight: queue.in_flight,
-        buried: queue.buried,
-        waiting: queue.waiting,
-        oldest_age_s: queue.oldest_age_s,
-        pause_left_s: queue.pause_left_s,
-        failures_last_hour: queue.failures_last_hour,
-    }
 }

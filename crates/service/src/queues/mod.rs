@@ -6,3 +6,4 @@ pub(crate) mod list;
 pub(crate) mod preview;
 pub(crate) mod render;
 pub(crate) mod settings;
+pub(crate) mod status;

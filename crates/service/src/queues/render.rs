@@ -10,6 +10,7 @@ use trellis_push::{Kind, Notes, url_without_credentials};
 use trellis_queue::managed::QueueView;
 use trellis_types::Timestamp;
 
+use super::status::statuses;
 use crate::{
     auth::{access::Caller, permissions::Permission},
     local::LocalQueues,
@@ -33,6 +34,14 @@ pub(crate) fn queue(
         consumer.last_error = push.last_error(&view.name);
         consumer.rests_s = push.rests(&view.name).map(|left| left.as_secs().max(1));
     }
+    let names = std::slice::from_ref(&view.name);
+    let status = local
+        .node()
+        .ok()
+        .zip(local.push().ok())
+        .and_then(|(node, push)| statuses(node, push, names).pop()?);
+    let dead_letters = local.read_local(|replica| replica.machine.dead_letter_counts(&view.name));
+    let dead_letters = dead_letters.unwrap_or_default();
     Queue {
         name: view.name.to_string(),
         managed: managed.is_some(),
@@ -48,6 +57,9 @@ pub(crate) fn queue(
         bytes: view.bytes,
         oldest_age_s: view.oldest.map(|sent| now.seconds_since(sent)),
         pause_left_s: view.paused.unwrap_or(0),
+        dead: view.buried + dead_letters.elsewhere,
+        ready_dead_letters: dead_letters.ready,
+        status,
     }
 }
 

@@ -4,11 +4,14 @@ use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
 use tokio::time::sleep;
-use trellis_api::{Code, Params, Problem, RawResponse, routes::OperationId};
+use trellis_api::{Code, Params, Problem, RawResponse, Route, routes::OperationId};
 use trellis_types::{GroupId, TubeName};
 
 use super::link;
-use crate::{context::Context, dispatch, error::forward_problem, messages::leases::LeaseGuard};
+use crate::{
+    audit::AuditEntry, context::Context, dispatch, error::forward_problem,
+    messages::leases::LeaseGuard,
+};
 
 /// How long a request waits while its queue's name is being reassigned, and how often it is retried.
 const REASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,15 +21,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Call<'a> {
     pub(crate) cx: Context<'a>,
     pub(crate) id: OperationId,
+    pub(crate) route: &'static Route,
     pub(crate) params: Params<'a>,
 }
 
 impl Call<'_> {
     /// Executes the request in this group.
     pub(crate) async fn execute(&self) -> RawResponse {
-        dispatch::execute(&self.cx, self.id, &self.params)
+        let entry = AuditEntry::of_request(&self.cx, self.id, self.route, &self.params);
+        let response = dispatch::execute(&self.cx, self.id, &self.params)
             .await
-            .unwrap_or_else(Into::into)
+            .unwrap_or_else(Into::into);
+        if let Some(entry) = entry {
+            entry.respond(self.id, &response);
+        }
+        response
     }
 
     /// Returns the response of a group and, if that is another group, the version of its routing table.

@@ -73,7 +73,8 @@ pub(crate) fn error_code(response: &RawResponse) -> Option<Code> {
     problem_of(response).map(|problem| problem.code())
 }
 
-fn problem_of(response: &RawResponse) -> Option<Problem> {
+/// The error in a response, if it has a body.
+pub(crate) fn problem_of(response: &RawResponse) -> Option<Problem> {
     if response.status().is_success() {
         return None;
     }

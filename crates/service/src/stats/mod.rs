@@ -2,5 +2,6 @@
 
 pub(crate) mod cluster;
 pub(crate) mod counters;
+pub(crate) mod health;
 pub(crate) mod in_flight;
 pub(crate) mod usage;

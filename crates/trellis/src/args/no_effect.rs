@@ -16,7 +16,7 @@ use super::Cli;
 
 /// Commands that only read.
 const READ_ONLY: &str = "status, top, health, completions, config check, config show, queues list, queues stats, \
-    queues messages, queues dead-letters, schedules list, outgoing show, tubes list, tubes jobs, member list, \
+    queues messages, queues dead-letters, queues causes, schedules list, outgoing show, tubes list, tubes jobs, member list, \
     group list, backup info, backup list, backup verify, upgrade check, webhooks list, token list";
 
 /// Commands that start or reconfigure nodes, or that a healthy node never refuses.
@@ -133,6 +133,7 @@ fn sample(arg: &Arg) -> String {
         "dead_letter_queue" => "dead",
         "tubes" => "work",
         "labels" => "a=b",
+        "cause" => "timeout",
         "rate" => "1/s",
         "zone" => "UTC",
         "environment" => "test",
@@ -279,6 +280,7 @@ impl Scene {
                 let name = serde_json::from_value(queue["name"].clone()).expect("a name");
                 let mut stats = read(&ShowStats::request(name, ()).encode().target);
                 stats["queue"]["oldest_age_s"].take();
+                stats["queue"]["status"].take();
                 stats["queue"]["waiting"].take();
                 json!([stats["queue"], stats["totals"]])
             });

@@ -71,9 +71,10 @@ pub(super) async fn run(
         rebuilding: Arc::default(),
     });
     // The registry is whole only when storage is open, and probes are answered before.
-    let backups = BackupSource::new();
+    let backups = BackupSource::new(&settings.data_dir);
     let gather = Arc::new(Gather::new(
         Arc::clone(&slot),
+        Arc::clone(&push),
         door.errors(),
         settings.connections_max,
         backups.clone(),

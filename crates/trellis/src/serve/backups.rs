@@ -1,8 +1,10 @@
 //! Backups of this node, read from its state while it serves.
 
 use std::{
+    fs,
     future::Future,
     io,
+    path::{Path, PathBuf},
     pin::Pin,
     sync::{
         Arc, OnceLock,
@@ -26,22 +28,32 @@ const PIECES_WAITING: usize = 8;
 /// How far the thread that reads the state stands back behind those who answer clients.
 const NICE: i32 = 10;
 
+/// The file in the data directory with the time of the last backup. It is hidden, because earlier releases refuse a new
+/// directory with other unknown files.
+const TIME_FILE: &str = ".last-backup";
+
 /// The node that is read from, and when that last came to something.
 #[derive(Clone)]
 pub(crate) struct BackupSource {
     node: Arc<OnceLock<(Node, Arc<StateMirror>)>>,
     one: Arc<Semaphore>,
-    /// In seconds since 1970; 0 if no backup was kept since the start.
+    /// In seconds since 1970; 0 if no backup was kept.
     kept: Arc<AtomicU64>,
+    time_file: PathBuf,
 }
 
 impl BackupSource {
     /// Without a node at first.
-    pub(super) fn new() -> Self {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        let time_file = data_dir.join(TIME_FILE);
+        let kept = fs::read_to_string(&time_file)
+            .ok()
+            .and_then(|text| text.trim().parse().ok());
         Self {
             node: Arc::default(),
             one: Arc::new(Semaphore::new(1)),
-            kept: Arc::default(),
+            kept: Arc::new(AtomicU64::new(kept.unwrap_or_default())),
+            time_file,
         }
     }
 
@@ -51,7 +63,7 @@ impl BackupSource {
         let _ = self.node.set((node, state));
     }
 
-    /// When a backup was last kept, in seconds since 1970; 0 if none was since the start.
+    /// When a backup was last kept, in seconds since 1970; 0 if none was.
     pub(crate) fn last_kept(&self) -> u64 {
         self.kept.load(Ordering::Relaxed)
     }
@@ -134,5 +146,15 @@ impl Backups for BackupSource {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.map_or(0, |since| since.as_secs());
         self.kept.store(now, Ordering::Relaxed);
+        let file = self.time_file.clone();
+        // The caller also answers probes, which a hanging disk must not block.
+        drop(tokio::task::spawn_blocking(move || {
+            let written = file.with_extension("new");
+            let saved =
+                fs::write(&written, format!("{now}\n")).and_then(|()| fs::rename(&written, &file));
+            if let Err(error) = saved {
+                warn!(%error, "cannot record the time of the backup");
+            }
+        }));
     }
 }

@@ -111,3 +111,56 @@ groups:
         annotations:
           summary: The nodes of {{ $labels.job }} have run different versions for an hour
           runbook_url: docs/runbooks/TrellisMixedVersions.md
+  - name: trellis-queues
+    rules:
+      - alert: TrellisDeadLettersGrowing
+        expr: max by (namespace, job) (trellis_dead_letters) > max by (namespace, job) (trellis_dead_letters offset 15m)
+        labels: {severity: warning}
+        annotations:
+          summary: The number of dead letters in {{ $labels.job }} has grown within 15 minutes
+          runbook_url: docs/runbooks/TrellisDeadLettersGrowing.md
+      - alert: TrellisMessagesDiscarded
+        expr: |
+          max by (namespace, job) (increase(trellis_messages_dropped_total[15m]) + increase(trellis_messages_expired_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Queues of {{ $labels.job }} have dropped or expired messages within 15 minutes
+          runbook_url: docs/runbooks/TrellisMessagesDiscarded.md
+      - alert: TrellisBacklogOld
+        expr: max by (namespace, job) (trellis_backlog_age_seconds) > 1800
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A ready message in {{ $labels.job }} is {{ $value | humanizeDuration }} old
+          runbook_url: docs/runbooks/TrellisBacklogOld.md
+      - alert: TrellisWebhookFailing
+        expr: |
+          max by (namespace, job) (sum without (status) (trellis_queues{status=~"receiver_failing|receiver_stopped"})) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Webhook receivers of {{ $value }} queues in {{ $labels.job }} are failing or stopped
+          runbook_url: docs/runbooks/TrellisWebhookFailing.md
+      - alert: TrellisScheduleMissed
+        expr: |
+          max by (namespace, job) (trellis_schedules_missed) > 0
+          unless max by (namespace, job) (trellis_outgoing_paused) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Schedules of {{ $labels.job }} have missed a run
+          runbook_url: docs/runbooks/TrellisScheduleMissed.md
+      - alert: TrellisOutgoingPaused
+        expr: max by (namespace, job) (trellis_outgoing_paused) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The webhooks and schedules of {{ $labels.job }} are paused
+          runbook_url: docs/runbooks/TrellisOutgoingPaused.md
+      - alert: TrellisBackupStale
+        expr: time() - (max by (namespace, job) (trellis_backup_timestamp_seconds) > 0) > 26 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old
+          runbook_url: docs/runbooks/TrellisBackupStale.md

@@ -33,6 +33,11 @@ impl ArrivalOrder {
         (*its == lane).then_some(*job)
     }
 
+    pub(super) fn not_ready(&self, lane: LaneId) -> impl Iterator<Item = JobId> + '_ {
+        let positions = self.others.range((lane, 0, JobId(0))..);
+        positions.map_while(move |(its, _, job)| (*its == lane).then_some(*job))
+    }
+
     fn starting_at(&self, start: Position, with_ready: bool) -> impl Iterator<Item = &Position> {
         let mut ready = self
             .ready

@@ -106,9 +106,7 @@ impl Machine {
                 let weight = weight_of(&row.attributes);
                 self.counts.extras = self.counts.extras.saturating_add(weight);
                 let attributes = Box::new(row.attributes);
-                let is_new = self.attributes.insert(row.job, attributes).is_none();
-                self.index_dead_letter(row.job, true);
-                is_new
+                self.attributes.insert(row.job, attributes).is_none()
             }
             Row::Lane(row) => {
                 let lane = Lane::new(row.tube, row.key, row.order);
@@ -196,6 +194,10 @@ impl Machine {
     /// What lies beside the jobs belongs to one; each lane shows what it showed. Called when all jobs are
     /// in order.
     pub(in super::super) fn load_lanes(&mut self) -> Result<(), BadImage> {
+        let dead = self.attributes.iter().filter(|(_, it)| it.death.is_some());
+        for job in dead.map(|(job, _)| *job).collect::<Vec<_>>() {
+            self.index_dead_letter(job, true);
+        }
         for (id, attributes) in &self.attributes {
             let tube = self.jobs.get(*id).map(|job| job.tube);
             let lane = attributes.lane.and_then(|lane| self.lanes.get(&lane));

@@ -1,6 +1,7 @@
 //! Managed queues: tubes with a policy. Nothing here is ever asked about a tube without one.
 
 mod act;
+mod activity;
 mod arrival_order;
 mod blame;
 mod counters;

@@ -1,0 +1,125 @@
+//! Failed messages grouped by their last error.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::{fields::present, messages::MessageState};
+
+/// The cause of messages that have no error text.
+const NO_ERROR: &str = "(no error)";
+
+/// The query of a list of causes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct CauseQuery {
+    /// The state of the messages. Default: `dead`.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[param(value_type = MessageState, required = false, inline)]
+    pub state: Option<MessageState>,
+}
+
+/// The messages of one state, grouped by cause.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Causes {
+    /// Up to 100 causes, the most frequent first.
+    pub causes: Vec<Cause>,
+    /// The number of messages with other causes.
+    pub other: u64,
+    /// Whether the counts are lower bounds, because counting took too long.
+    pub at_least: bool,
+}
+
+/// Messages whose last errors differ only in numbers and IDs.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Cause {
+    /// The error, with `#` for each number and ID. The filter `cause` selects these messages.
+    pub cause: String,
+    /// The number of messages.
+    pub count: u64,
+    /// The ID of one of them.
+    pub example_id: String,
+    /// The unmasked error of that message.
+    pub example_error: String,
+}
+
+/// Masks the words of an error that contain a digit or `@`, except the status in a leading `HTTP 503`. A cause is its
+/// own cause.
+pub fn cause_of(error: &str) -> String {
+    let is_joiner = |letter: char| "-_.@+".contains(letter);
+    let mut cause = String::with_capacity(error.len());
+    for part in error.split_whitespace() {
+        if !cause.is_empty() {
+            cause.push(' ');
+        }
+        let mut rest = part;
+        while let Some(first) = rest.chars().next() {
+            // Joiners keep a UUID or an address in one word, but not the period that ends a sentence.
+            let is_word = |letter: char| letter.is_ascii_alphanumeric() || is_joiner(letter);
+            let word = match first.is_ascii_alphanumeric() {
+                true => rest
+                    .split(|letter| !is_word(letter))
+                    .next()
+                    .unwrap_or(rest)
+                    .trim_end_matches(is_joiner),
+                false => &rest[..first.len_utf8()],
+            };
+            let is_status = cause == "HTTP "
+                && word.len() == 3
+                && word.bytes().all(|byte| byte.is_ascii_digit());
+            let is_variable = word.contains(|letter: char| letter.is_ascii_digit())
+                || (word.len() > 1 && word.contains('@'));
+            match word {
+                _ if is_variable && !is_status => cause.push('#'),
+                // A cause is copied from a terminal, which cannot show these.
+                _ if first.is_control() => cause.push('?'),
+                word => cause.push_str(word),
+            }
+            rest = &rest[word.len()..];
+        }
+    }
+    match cause.is_empty() {
+        true => NO_ERROR.to_owned(),
+        false => cause,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_and_ids_are_masked() {
+        for (error, cause) in [
+            ("", NO_ERROR),
+            (" \n", NO_ERROR),
+            ("order 4711 not found.", "order # not found."),
+            (
+                "timeout after 1.5s,\r\n  retry 2/3.",
+                "timeout after #, retry #/#.",
+            ),
+            (
+                "no row abcdefab-e29b-41d4-abcd-446655440000 in sign-ups",
+                "no row # in sign-ups",
+            ),
+            ("cannot connect to 10.0.0.1:443", "cannot connect to #:#"),
+            (
+                "<ann+news@example.com> bounced @ once",
+                "<#> bounced @ once",
+            ),
+            (
+                "HTTP 503: request req_81 failed with 503",
+                "HTTP 503: request # failed with #",
+            ),
+            ("HTTP 5031", "HTTP #"),
+            ("注文4711は無効\u{1b}", "注文#は無効?"),
+        ] {
+            assert_eq!(cause_of(error), cause);
+            assert_eq!(cause_of(cause), cause);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+// The dead letters of a queue, grouped by their last error.
+
+import { ask, at } from '../api.js';
+import { useLive } from '../live.js';
+import { Act, useSome } from '../parts.js';
+import { to } from '../route.js';
+import { count, several } from '../text.js';
+import { html } from '../ui.js';
+
+/** @typedef {import('./change.js').Verb} Verb */
+
+/** @type {[Verb, string][]} */
+const ACTIONS = [
+  ['retry', 'Retry'],
+  ['move', 'Move'],
+  ['delete', 'Delete'],
+];
+
+/** Counting reads every dead letter, so it is repeated less often than other requests. */
+const REFRESH_MS = 15_000;
+
+/** @param {{name: string, act: (verb: Verb, cause: string) => void}} props */
+export function Causes({ name, act }) {
+  const { data } = useLive(
+    (stop) => /** @type {Promise<import('../types.js').Causes>} */ (ask('GET', at`/queues/${name}/causes`, { signal: stop })),
+    name,
+    { every: REFRESH_MS },
+  );
+  const [causes, more] = useSome(data?.causes ?? [], 5);
+  if (!data?.causes.length) return null;
+  return html`<section class="causes" aria-label="Causes">
+    <h2>Causes</h2>
+    <ul>
+      ${causes.map(
+        ({ cause, count: messages, example_error: example }) => html`<li key=${cause}>
+          <strong>${count(messages)}${data.at_least && '+'}</strong>
+          <a href=${to(['queues', name, 'messages'], { state: 'dead', cause })} title=${example}>${cause}</a>
+          <span class="buttons">
+            ${ACTIONS.map(([verb, text]) => html`<${Act} kind=${verb === 'delete' ? 'danger small' : 'small'} does=${() => act(verb, cause)}>${text} group<//>`)}
+          </span>
+        </li>`,
+      )}
+    </ul>
+    ${more || (data.other > 0 && html`<small>${several(data.other, 'message')} with other causes</small>`)}
+  </section>`;
+}

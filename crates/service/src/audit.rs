@@ -1,0 +1,175 @@
+//! The audit log: who changed what, from where, and how many messages that affected.
+
+use std::fmt::Display;
+
+use serde_json::Value;
+use trellis_api::{
+    Code, Params, PathParams, Problem, QueryParams as _, RawResponse, Route,
+    bulk::Progress,
+    fields::parse_json,
+    routes::OperationId,
+    schedules::DryRun,
+    send::{SendStatus, SentMessages},
+    settings::ChangedSettings,
+    tokens::Access,
+};
+use trellis_types::TubeName;
+
+use crate::{auth::access::Caller, context::Context, routing::link::problem_of};
+
+/// The number of characters to which client-supplied text is cut.
+const TEXT_MAX: usize = 1_000;
+/// The number of message IDs that are logged.
+const IDS_MAX: usize = 20;
+
+/// One line of the audit log. It is written when this is dropped, because a change can take effect even if its client
+/// disconnects before the response.
+pub struct AuditEntry<'a> {
+    caller: &'a Caller,
+    operation: String,
+    /// `None` if there turned out to be nothing to log.
+    result: Option<String>,
+    change: Option<String>,
+    messages: Option<u64>,
+}
+
+impl<'a> AuditEntry<'a> {
+    /// `operation` must not contain secrets.
+    pub fn new(caller: &'a Caller, operation: impl Display) -> Self {
+        Self {
+            caller,
+            operation: one_line(&operation.to_string()),
+            result: Some(Code::OutcomeUnknown.name()),
+            change: None,
+            messages: None,
+        }
+    }
+
+    /// Writes the line. The result is `ok`, `accepted` or an error code.
+    pub fn finish(mut self, result: &str, messages: Option<u64>) {
+        (self.result, self.messages) = (Some(result.to_owned()), messages);
+    }
+
+    /// As [`Self::finish`], with the number of affected messages or the reason for the failure.
+    pub fn finish_with(self, outcome: Result<Option<u64>, &Problem>) {
+        match outcome {
+            Ok(messages) => self.finish("ok", messages),
+            Err(problem) => self.finish(&problem.code().name(), None),
+        }
+    }
+
+    /// Starts the entry of an API request, if that is an administrative change.
+    pub(crate) fn of_request(
+        cx: &Context<'a>,
+        id: OperationId,
+        route: &Route,
+        params: &Params<'_>,
+    ) -> Option<Self> {
+        let is_read = match id {
+            OperationId::PreviewQueue | OperationId::SelectMessages => true,
+            OperationId::PutSchedule => {
+                DryRun::decode(cx.raw.query()).is_ok_and(|query| query.dry_run)
+            }
+            _ => route.method.is_safe(),
+        };
+        if route.access != Access::Admin || is_read {
+            return None;
+        }
+        // A client may pass a whole token instead of its ID.
+        let path = cx.raw.path();
+        let shown = match id {
+            OperationId::DeleteToken => path.rsplit_once('_').map_or(path, |(public, _)| public),
+            _ => path,
+        };
+        let mut entry = Self::new(cx.caller, format_args!("{} {shown}", cx.raw.method));
+        entry.change = describe(id, &cx.raw.body).map(|text| one_line(&text));
+        if id == OperationId::DeleteQueue {
+            entry.messages = <TubeName as PathParams>::decode(params)
+                .ok()
+                .and_then(|name| cx.local.backlog(&name));
+        }
+        Some(entry)
+    }
+
+    /// Writes the line of an API request.
+    pub(crate) fn respond(mut self, id: OperationId, response: &RawResponse) {
+        let messages = self.messages;
+        match problem_of(response) {
+            // Each group is asked for a schedule until one has it.
+            Some(problem) if problem.code() == Code::ScheduleNotFound => self.result = None,
+            // A deletion has started, and takes longer than this request.
+            Some(problem) if problem.selection().is_some() => self.finish("accepted", messages),
+            Some(problem) => self.finish_with(Err(&problem)),
+            None => self.finish(
+                "ok",
+                messages.or_else(|| count_changed(id, response.body())),
+            ),
+        }
+    }
+}
+
+impl Drop for AuditEntry<'_> {
+    fn drop(&mut self) {
+        let Some(result) = &self.result else { return };
+        tracing::info!(
+            target: "audit",
+            audit = true,
+            by = self.caller.name(),
+            from = %self.caller.address(),
+            %result,
+            change = self.change.as_deref().map(tracing::field::display),
+            messages = self.messages,
+            "{}",
+            self.operation
+        );
+    }
+}
+
+fn one_line(text: &str) -> String {
+    text.chars()
+        .filter(|letter| !letter.is_control())
+        .take(TEXT_MAX)
+        .collect()
+}
+
+/// The part of a request that says what is to change, as JSON. Consumers and schedules have secrets, URLs and message
+/// bodies, so only their kind and timing are logged. Unknown fields may be misplaced secrets.
+fn describe(id: OperationId, body: &[u8]) -> Option<String> {
+    let fields: &[&str] = match id {
+        OperationId::PutQueue | OperationId::PatchQueue => {
+            parse_json::<ChangedSettings>(body).map(|_| &[]).ok()?
+        }
+        OperationId::PauseQueue => &["for_s"],
+        OperationId::CreateToken => &["name", "rights"],
+        OperationId::ActOnMessages => &["action", "to", "ids", "all", "in_flight"],
+        OperationId::PutConsumer => &["kind", "concurrency", "outage_grace_s"],
+        OperationId::PutSchedule => &["cron", "zone", "at", "queue", "paused"],
+        _ => return None,
+    };
+    let mut change: serde_json::Map<String, Value> = parse_json(body).ok()?;
+    change.retain(|name, value| {
+        fields.is_empty() || (fields.contains(&name.as_str()) && *value != false)
+    });
+    if let Some(Value::Array(ids)) = change.get_mut("ids")
+        && ids.len() > IDS_MAX
+    {
+        ids.truncate(IDS_MAX);
+        ids.push("…".into());
+    }
+    Some(Value::Object(change).to_string())
+}
+
+fn count_changed(id: OperationId, response: &[u8]) -> Option<u64> {
+    match id {
+        OperationId::ActOnMessages => Some(parse_json::<Progress>(response).ok()?.done),
+        OperationId::ImportMessages => {
+            let sent = parse_json::<SentMessages>(response).ok()?.messages;
+            Some(
+                sent.iter()
+                    .filter(|it| it.status == SendStatus::New)
+                    .count() as u64,
+            )
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,93 @@
+//! Counting messages by the cause of their last failure.
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use tokio::time::Instant;
+use trellis_api::{
+    Problem, Request,
+    causes::{Cause, Causes, cause_of},
+    fields::message_id,
+    messages::MessageState,
+    routes,
+};
+use trellis_queue::managed::MessageView;
+
+use super::search::{EXAMINED_MAX, Position, search};
+use crate::context::Context;
+
+/// The most messages that one read collects.
+const PAGE: usize = 1_000;
+/// After this time, the counts are reported as lower bounds.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
+const COUNTED_MAX: usize = 5_000;
+const RETURNED_MAX: usize = 100;
+
+pub(crate) async fn list(
+    cx: &Context<'_>,
+    request: Request<routes::ListCauses>,
+) -> Result<Causes, Problem> {
+    let Request {
+        path: queue, query, ..
+    } = request;
+    let state = query.state.unwrap_or(MessageState::Dead);
+    let (mut tally, mut next) = (Tally::default(), Some(Position::default()));
+    let deadline = Instant::now() + COUNT_TIMEOUT;
+    while let Some(position) = next.filter(|_| Instant::now() < deadline) {
+        let name = queue.clone();
+        let read = cx.local.read_linearizable(move |replica| {
+            search(
+                replica,
+                &name,
+                state,
+                position,
+                (PAGE, EXAMINED_MAX),
+                |_| true,
+            )
+        });
+        let found = read
+            .await?
+            .ok_or_else(|| Problem::no_queue(queue.as_str()))?;
+        found
+            .messages
+            .into_iter()
+            .for_each(|message| tally.add(message));
+        next = found.next;
+    }
+    Ok(tally.finish(next.is_some()))
+}
+
+/// Counts in bounded memory: causes that first appear after [`COUNTED_MAX`] others are only part of the total.
+#[derive(Default)]
+struct Tally {
+    causes: BTreeMap<String, Cause>,
+    total: u64,
+}
+
+impl Tally {
+    fn add(&mut self, message: MessageView) {
+        self.total += 1;
+        let cause = cause_of(&message.error);
+        if let Some(known) = self.causes.get_mut(&cause) {
+            known.count += 1;
+        } else if self.causes.len() < COUNTED_MAX {
+            let first = Cause {
+                cause: cause.clone(),
+                count: 1,
+                example_id: message_id(message.job),
+                example_error: message.error,
+            };
+            self.causes.insert(cause, first);
+        }
+    }
+
+    fn finish(self, at_least: bool) -> Causes {
+        let mut causes: Vec<_> = self.causes.into_values().collect();
+        causes.sort_by_key(|cause| Reverse(cause.count));
+        causes.truncate(RETURNED_MAX);
+        Causes {
+            other: self.total - causes.iter().map(|cause| cause.count).sum::<u64>(),
+            causes,
+            at_least,
+        }
+    }
+}

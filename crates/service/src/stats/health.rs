@@ -1,0 +1,83 @@
+//! The figures that alerts are based on. Unlike per-queue metrics, they cover all queues of a group.
+
+use std::cell::RefCell;
+
+use trellis_api::{queues::QueueSummary, status::QueueCondition};
+use trellis_node::{
+    Node,
+    upkeep::{QueueFilter, QueueOrder},
+};
+use trellis_push::{Outgoing, Push, Schedule};
+use trellis_queue::managed::DocumentKind;
+
+use crate::queues::status::add_statuses;
+
+/// The state of this group's queues and schedules, as one node has applied it.
+#[derive(Clone, Debug, Default)]
+pub struct QueueHealth {
+    /// The number of queues and plain tubes in each condition.
+    pub conditions: Vec<(QueueCondition, u64)>,
+    /// The age in seconds of the oldest ready message, except in queues that are paused or have only dead letters.
+    pub backlog_age_s: u64,
+    /// Buried messages, and the messages in dead-letter queues.
+    pub dead_letters: u64,
+    /// See [`Schedule::has_missed_run`].
+    pub missed_schedules: u64,
+    /// Whether webhooks and schedules are paused, and there are any.
+    pub is_outgoing_paused: bool,
+}
+
+impl QueueHealth {
+    /// Visits every queue, which blocks for some milliseconds if there are many.
+    pub fn collect(node: &Node, push: &Push) -> Self {
+        let health = RefCell::new(Self {
+            conditions: QueueCondition::ALL.map(|condition| (condition, 0)).to_vec(),
+            ..Self::default()
+        });
+        let consume = |queues: &mut Vec<QueueSummary>| {
+            add_statuses(node, push, queues);
+            queues
+                .drain(..)
+                .for_each(|queue| health.borrow_mut().add(&queue));
+        };
+        let filter = QueueFilter {
+            prefix: "",
+            after: "",
+            seen: None,
+            narrow: Some(&consume),
+        };
+        let totals = node.members().queues(filter, QueueOrder::Name, 0).totals;
+        let documents = node.core().look(|machine| {
+            let documents = machine.documents(DocumentKind::Schedule);
+            documents
+                .map(|document| document.value.clone())
+                .collect::<Vec<_>>()
+        });
+        let (documents, now) = (documents.unwrap_or_default(), push.now());
+        let schedules = documents.iter().filter_map(|value| Schedule::read(value));
+        let health = health.into_inner();
+        let has_webhooks = health
+            .conditions
+            .iter()
+            .any(|(condition, count)| *condition == QueueCondition::OutgoingPaused && *count > 0);
+        Self {
+            dead_letters: totals.buried + totals.ready_dead_letters,
+            missed_schedules: schedules.filter(|it| it.has_missed_run(now)).count() as u64,
+            is_outgoing_paused: push.outgoing() != Outgoing::On
+                && (has_webhooks || !documents.is_empty()),
+            ..health
+        }
+    }
+
+    fn add(&mut self, queue: &QueueSummary) {
+        let code = queue.status.as_ref().map(|status| status.code);
+        if let Some((_, count)) = self.conditions.iter_mut().find(|(it, _)| Some(*it) == code) {
+            *count += 1;
+        }
+        if queue.pause_left_s == 0 && queue.ready > queue.ready_dead_letters {
+            self.backlog_age_s = self
+                .backlog_age_s
+                .max(queue.oldest_age_s.unwrap_or_default());
+        }
+    }
+}
