@@ -151,8 +151,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x1700}
-      - {series: 'trellis_messages_dropped_total{job="q", instance="a"}', values: 0x10 1x30 0x60}
-      - {series: 'trellis_messages_expired_total{job="q", instance="a"}', values: 0x70 1x30}
+      - {series: 'trellis_messages_total{event="dropped", job="q", instance="a"}', values: 0x10 1x30 0x60}
+      - {series: 'trellis_messages_total{event="expired", job="q", instance="a"}', values: 0x70 1x30}
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: []}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: '{alertname="TrellisMessagesDiscarded"}', value: 1}]}

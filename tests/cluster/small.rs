@@ -2,8 +2,9 @@
 
 use std::{env, fs, io};
 
+use serde_json::{Value, json};
 use trellis_testkit::process::trellis_binary;
-use trellis_tests::{Client, SmallMachines, wait_for};
+use trellis_tests::{Client, SmallMachines, user::user_at, wait_for};
 use trellis_types::{JobId, Priority, Seconds};
 use trellis_wire::beanstalk::{Reply, Request};
 
@@ -123,6 +124,38 @@ fn puts_are_refused_before_small_disks_are_full() {
     let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
     let jobs = fill(&mut machines, 16 * 1024, 256 * MIB / (16 * 1024));
     assert!(jobs.len() * 16 * 1024 > 32 * MIB, "only {}", jobs.len());
+    start_again_and_empty(&mut machines, &jobs);
+}
+
+#[test]
+fn history_gives_way_to_jobs_on_small_disks() {
+    if !is_possible() {
+        return;
+    }
+    let binary = trellis_binary().expect("the binary was built");
+    let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
+    let mut address = machines.nodes.admin_address(0);
+    address.set_port(address.port() + 1);
+    let api = user_at(address);
+    api.does("PUT", "/queues/default", json!({"history_s": 3_600}));
+    let history = || api.does("GET", "/queues/default/search?id=1", Value::Null)["history"].take();
+    // More than the disks could keep, and no put is refused.
+    for _ in 0..80 {
+        let jobs = put(&machines, 0, 16 * 1024).expect("a node");
+        assert_eq!(jobs.len(), BATCH, "{}", history());
+        delete(&machines, 0, &jobs);
+    }
+    let kept = history()["bytes"].as_u64().expect("a size") as usize;
+    assert!((8 * MIB..128 * MIB).contains(&kept), "{kept}");
+    let jobs = wait_for("room for jobs", || {
+        let jobs = fill(&mut machines, 16 * 1024, 256 * MIB / (16 * 1024));
+        (!jobs.is_empty()).then_some(jobs).ok_or("no put was taken")
+    });
+    assert!(jobs.len() * 16 * 1024 > 32 * MIB, "only {}", jobs.len());
+    wait_for("the end of the history", || {
+        let history = history();
+        (history["bytes"] == 0).then_some(()).ok_or(history)
+    });
     start_again_and_empty(&mut machines, &jobs);
 }
 

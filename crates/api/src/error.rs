@@ -65,6 +65,7 @@ pub enum Code {
     InUse,
     QueueClosed,
     NotPull,
+    NotKept,
     TooLarge,
     BatchTooLarge,
     UnsupportedEncoding,
@@ -105,6 +106,7 @@ impl Code {
             Self::InUse => (StatusCode::CONFLICT, "Queue is in use"),
             Self::QueueClosed => (StatusCode::CONFLICT, "Queue is closed"),
             Self::NotPull => (StatusCode::CONFLICT, "Queue has another type of consumer"),
+            Self::NotKept => (StatusCode::CONFLICT, "Message is not in history"),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Content too large"),
             Self::BatchTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Batch too large"),
             Self::UnsupportedEncoding => (

@@ -10,6 +10,7 @@ pub mod consumer;
 pub mod delivery;
 mod error;
 pub mod fields;
+pub mod history;
 pub mod import;
 mod lenient;
 pub mod messages;
@@ -27,6 +28,7 @@ pub mod status;
 pub mod tokens;
 pub mod trace;
 pub mod worker;
+pub mod workers;
 
 pub use error::{Code, Problem};
 pub use operation::{

@@ -9,7 +9,7 @@ use trellis_queue::managed::{Phase, Reason};
 use trellis_types::GroupId;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::fields::present;
+use crate::{fields::present, history::Exit, workers::Worker};
 
 /// A message. Fields that do not apply are omitted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -20,7 +20,7 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub queue: Option<String>,
-    /// The current state.
+    /// The current state. Omitted for a finished message.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = MessageState, required = false)]
     pub state: Option<MessageState>,
@@ -87,6 +87,14 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, format = DateTime)]
     pub held_since: Option<String>,
+    /// The worker that has it. Omitted if that is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Worker, required = false)]
+    pub worker: Option<Worker>,
+    /// How it left the queue, if it comes from history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Exit, required = false)]
+    pub finished: Option<Exit>,
 }
 
 impl Message {

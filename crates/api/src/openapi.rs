@@ -94,12 +94,51 @@ pub(crate) struct MessageParams {
     /// Only messages sent at least this many seconds ago.
     #[param(required = false, maximum = 315_360_000)]
     older_s: u64,
-    /// The `next` value of the previous page.
-    #[param(required = false, pattern = "^[01]-[01](-[0-9]{1,19}){4}$")]
-    cursor: String,
     /// Maximum number of results. Default: 100.
     #[param(required = false, minimum = 1, maximum = 100)]
     limit: u32,
+}
+
+/// The cursor of a list of messages.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct MessagePage {
+    /// The `next` value of the previous page.
+    #[param(required = false, pattern = "^[01]-[01](-[0-9]{1,19}){4}$")]
+    cursor: String,
+}
+
+/// Describes what [`crate::history::SearchQuery`] adds to a list.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct SearchParams {
+    /// Only the message with this ID.
+    #[param(required = false, pattern = "^(msg_)?[0-9]{1,19}$")]
+    id: String,
+    /// Only messages whose body contains this text, with the same case.
+    #[param(required = false, min_length = 1, max_length = 1_000)]
+    text: String,
+    /// Only messages in this state. Default: all.
+    #[param(
+        required = false,
+        pattern = "^(ready|delayed|in_flight|dead|finished)$"
+    )]
+    state: String,
+    /// The `next` value of the previous page.
+    #[param(
+        required = false,
+        pattern = "^([0-3]-[01]-[01](-[0-9]{1,19}){4}|h(-([0-9]{1,19}|18446744073709551615)){3})$"
+    )]
+    cursor: String,
+}
+
+/// Describes [`crate::workers::WORKER_NAME`].
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(crate) struct WorkerName {
+    /// A name for this worker in lists of workers and in history. The first 64 bytes are stored.
+    #[param(rename = "Trellis-Worker", required = false)]
+    name: String,
 }
 
 /// Adds what utoipa cannot derive, and rewrites what client generators misread.

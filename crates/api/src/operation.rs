@@ -85,6 +85,8 @@ pub enum Placement {
     QueueOwner,
     /// The owner of the schedule's queue.
     ScheduleOwner,
+    /// The group that assigned the message ID in the path.
+    MessageOwner,
     /// The group that stores tokens.
     TokenGroup,
     /// The group that receives it, which merges the results of the others.

@@ -13,11 +13,12 @@ use crate::{
     consumer::{Consumer, NewConsumer, Rotation},
     delivery::{Pull, PulledMessages, Settle, Settled},
     error::ProblemBody,
+    history::{SearchQuery, SearchResults, Timeline},
     import::ImportedMessages,
     messages::{BodyFormat, InFlight, InFlightQuery, Message, Messages},
     openapi::{
-        Failure, IdempotencyKey, MessageParams, MessagePath, QueuePath, SchedulePath, StateParam,
-        TokenPath, complete,
+        Failure, IdempotencyKey, MessagePage, MessageParams, MessagePath, QueuePath, SchedulePath,
+        SearchParams, StateParam, TokenPath, WorkerName, complete,
     },
     operation::{Operation, Placement, Route, Scope},
     queues::{DeleteQuery, Pause, Preview, ProposedChange, Queue, QueueQuery, Queues},
@@ -28,6 +29,7 @@ use crate::{
     settings::ChangedSettings,
     stats::{KeyQuery, Keys, Series, SeriesQuery, Stats, Usage, UsageQuery},
     tokens::{Access, MadeToken, NewToken, Tokens},
+    workers::{WorkerQuery, Workers},
 };
 
 /// Each entry has this form:
@@ -228,7 +230,7 @@ routes! {
     /// Settle each `lease_id` within `lease_ends_in_ms`, or the message is delivered again.
     PullMessages(TubeName, BodyFormat, Pull) -> PulledMessages {
         post "/v1/queues/{queue}/pull", Consume on Queue at QueueOwner;
-        pull_messages(tag = "messages", params(QueuePath, IdempotencyKey, BodyFormat), request_body = Option<Pull>)
+        pull_messages(tag = "messages", params(QueuePath, IdempotencyKey, WorkerName, BodyFormat), request_body = Option<Pull>)
         200 (body = PulledMessages)
     }
 
@@ -246,7 +248,7 @@ routes! {
     /// Also lists the jobs of a plain tube. `label.NAME=VALUE` filters by label.
     ListMessages(TubeName, MessageQuery, ()) -> Messages {
         get "/v1/queues/{queue}/messages", Read on Queue at QueueOwner;
-        list_messages(tag = "messages", params(QueuePath, StateParam, MessageParams, BodyFormat))
+        list_messages(tag = "messages", params(QueuePath, StateParam, MessageParams, MessagePage, BodyFormat))
         200 (body = Messages)
     }
 
@@ -257,12 +259,41 @@ routes! {
         200 (body = Message)
     }
 
+    /// Search messages in all states
+    ///
+    /// Includes finished messages if the queue keeps history. One request examines up to 100,000 messages, so follow
+    /// `next` until it is omitted. `label.NAME=VALUE` filters by label. Also works on plain tubes.
+    SearchMessages(TubeName, SearchQuery, ()) -> SearchResults {
+        get "/v1/queues/{queue}/search", Read on Queue at QueueOwner;
+        search_messages(tag = "messages", params(QueuePath, SearchParams, MessageParams, BodyFormat))
+        200 (body = SearchResults)
+    }
+
+    /// Show what happened to a message
+    ///
+    /// Covers all queues and plain tubes that the token may read. A message that existed but is not kept has the status
+    /// `gap`; `message_not_found` means that no message has had this ID.
+    ShowTimeline(String, BodyFormat, ()) -> Timeline {
+        get "/v1/messages/{id}", Read on AnyQueue at MessageOwner;
+        show_timeline(tag = "messages", params(MessagePath, BodyFormat))
+        200 (body = Timeline)
+    }
+
+    /// Send a finished message again
+    ///
+    /// Sends a new message with the body, key, labels and priority that the queue's history has for this one.
+    ResendMessage((TubeName, String), (), ()) -> SentMessages {
+        post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner;
+        resend_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey))
+        200 (body = SentMessages)
+    }
+
     /// List the dead letters of a queue
     ///
     /// Includes its buried messages and its messages in the dead-letter queue.
     ListDeadLetters(TubeName, DeadLetterQuery, ()) -> Messages {
         get "/v1/queues/{queue}/dead-letters", Read on Queue at QueueOwner;
-        list_dead_letters(tag = "messages", params(QueuePath, MessageParams, BodyFormat))
+        list_dead_letters(tag = "messages", params(QueuePath, MessageParams, MessagePage, BodyFormat))
         200 (body = Messages)
     }
 
@@ -327,6 +358,15 @@ routes! {
         get "/v1/in-flight", Read on AnyQueue at AllGroups;
         list_in_flight(tag = "messages", params(InFlightQuery))
         200 (body = InFlight)
+    }
+
+    /// List workers
+    ///
+    /// Covers the workers that hold or await messages of the queues and plain tubes that the token may read.
+    ListWorkers((), WorkerQuery, ()) -> Workers {
+        get "/v1/workers", Read on AnyQueue at AllGroups;
+        list_workers(tag = "messages", params(WorkerQuery))
+        200 (body = Workers)
     }
 
     /// List schedules
@@ -453,7 +493,7 @@ routes! {
     /// "base64"` in the subscription returns exact bodies.
     Work((), (), ()) -> () {
         get "/v1/work", Consume on AnyQueue at AllGroups;
-        work(tag = "messages")
+        work(tag = "messages", params(WorkerName))
         101 (description = "The WebSocket is open")
     }
 }

@@ -17,6 +17,9 @@ const HALF_DAY: u32 = 43_200;
 const AGE_MAX: u32 = 315_360_000;
 /// The largest integer that all JSON parsers represent exactly.
 const JSON_INTEGER_MAX: u64 = (1 << 53) - 1;
+/// The smallest size limit of a history.
+const HISTORY_BYTES_MIN: u64 = 65_536;
+
 /// The most deliveries per interval or burst.
 const STARTS_MAX: u32 = 1_000_000;
 
@@ -51,6 +54,15 @@ pub struct Settings {
     pub per_key: PerKey,
     /// Whether the queue refuses new messages.
     pub closed: bool,
+    // These two are omitted unless set, so that a client can pass the settings on to an earlier release.
+    /// Seconds for which finished messages and attempts are kept. Omitted if the queue keeps no history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u32, required = false)]
+    pub history_s: Option<u32>,
+    /// Maximum size of that history. Omitted if it is the default of 1 GiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub history_bytes: Option<u64>,
 }
 
 /// What happens to a message that exhausts its retries.
@@ -215,6 +227,22 @@ pub struct ChangedSettings {
     )]
     #[schema(value_type = bool, required = false)]
     pub closed: Option<bool>,
+    /// Seconds for which finished messages and attempts are kept; null deletes the history. Requires feature level 3.
+    #[serde(
+        default,
+        deserialize_with = "nullable_integer",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = Option<u32>, required = false, minimum = 1, maximum = 315_360_000)]
+    pub history_s: Option<Option<u32>>,
+    /// Maximum size of that history; the oldest part is deleted first. Default: 1 GiB.
+    #[serde(
+        default,
+        deserialize_with = "nullable_integer",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = Option<u64>, required = false, minimum = 65_536, maximum = 9_007_199_254_740_991_i64)]
+    pub history_bytes: Option<Option<u64>>,
 }
 
 /// Per-key settings to change. Omitted settings keep their value.
@@ -260,7 +288,11 @@ pub fn settings_json(policy: &Policy) -> Map<String, Value> {
 
 /// The names of all top-level settings, in the order of [`Settings`].
 pub fn setting_names() -> Vec<String> {
-    let policy = Policy::default();
+    let policy = Policy {
+        history: Some(Seconds(1)),
+        history_bytes: Some(HISTORY_BYTES_MIN),
+        ..Policy::default()
+    };
     let mut names: Vec<_> = settings_json(&policy).keys().cloned().collect();
     // A `Map` is sorted by name; only the text keeps the order of the fields.
     let text = serde_json::to_string(&Settings::from(&policy)).unwrap_or_default();
@@ -311,6 +343,8 @@ impl ChangedSettings {
             rate,
             per_key,
             closed,
+            history_s,
+            history_bytes,
         } = self.clone();
         let mut policy = to.clone();
         if let Some(max) = max_retries {
@@ -368,6 +402,13 @@ impl ChangedSettings {
             per_key.ordered = ordered.unwrap_or(per_key.ordered);
             per_key.fair = fair.unwrap_or(per_key.fair);
         }
+        if let Some(age) = history_s {
+            policy.history = optional("history_s", age, 1, AGE_MAX)?.map(Seconds);
+        }
+        if let Some(max) = history_bytes {
+            policy.history_bytes =
+                optional("history_bytes", max, HISTORY_BYTES_MIN, JSON_INTEGER_MAX)?;
+        }
         policy.closed = closed.unwrap_or(policy.closed);
         Ok(policy)
     }
@@ -415,6 +456,8 @@ impl From<&Policy> for Settings {
             rate,
             per_key,
             closed,
+            history,
+            history_bytes,
         } = policy.clone();
 
         Self {
@@ -443,6 +486,8 @@ impl From<&Policy> for Settings {
                 fair: per_key.fair,
             },
             closed,
+            history_s: history.map(|age| age.0),
+            history_bytes,
         }
     }
 }

@@ -70,6 +70,25 @@ pub struct Stats {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Rates, required = false)]
     pub per_minute: Option<Rates>,
+    /// From the time messages were due until their first delivery. Omitted if none was delivered recently.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Percentiles, required = false)]
+    pub wait: Option<Percentiles>,
+    /// From a delivery until it was acknowledged, failed or timed out. Omitted if none did recently.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Percentiles, required = false)]
+    pub run: Option<Percentiles>,
+}
+
+/// Times of the last five to ten minutes, estimated from the histogram of the node that responds.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Percentiles {
+    /// The number of measurements.
+    pub count: u64,
+    /// The median in milliseconds.
+    pub p50_ms: u64,
+    /// The 95th percentile in milliseconds.
+    pub p95_ms: u64,
 }
 
 /// Events per minute.

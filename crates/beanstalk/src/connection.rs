@@ -51,6 +51,7 @@ impl<S> Connection<S> {
         let (pipeline, watches) = (shared.pipelines.allowance(), shared.watches.allowance());
         let outbox = Outbox::new(
             Arc::clone(&socket),
+            address,
             &shared.owed,
             pipeline,
             watches,

@@ -1,5 +1,6 @@
 use std::{
     io,
+    net::IpAddr,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -39,6 +40,7 @@ pub(crate) struct Outbox {
     me: Weak<Self>,
     /// Beside the one in the backlog, so that it can be asked without waiting for who writes.
     socket: Weak<Socket>,
+    address: Option<IpAddr>,
     state: Mutex<State>,
     /// Wakes the task that writes.
     left: Notify,
@@ -102,6 +104,7 @@ pub(crate) enum Finish {
 impl Outbox {
     pub(crate) fn new(
         socket: Arc<Socket>,
+        address: Option<IpAddr>,
         budget: &Arc<MemoryBudget<Self>>,
         pipeline: Allowance,
         watches: Allowance,
@@ -112,6 +115,7 @@ impl Outbox {
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
             socket: Arc::downgrade(&socket),
+            address,
             state: Mutex::new(State {
                 backlog: Backlog::new(socket),
                 unanswered: 0,
@@ -312,6 +316,10 @@ impl Outbox {
 }
 
 impl ReplySink for Outbox {
+    fn address(&self) -> Option<IpAddr> {
+        self.address
+    }
+
     fn deliver(&self, answers: &mut Vec<Answer>) {
         let mut state = self.state.lock();
         state.unanswered = state.unanswered.saturating_sub(answers.len());

@@ -5,6 +5,7 @@
 //! bytes until they are applied. See design 3, 5, 8, 10, 12, 14, 15.
 
 mod acks;
+mod archive;
 mod blocking;
 mod clocks;
 mod consensus;
@@ -29,6 +30,7 @@ mod state;
 mod too_new;
 mod transport;
 
+pub use archive::Archive;
 pub use blocking::{blocking, work_in_place};
 pub use clocks::{ClockSource, VoterClock};
 pub use consensus::Consensus;

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use trellis_queue::{Change, Machine};
 use trellis_types::JobId;
 
-use crate::{Membership, Position};
+use crate::{Archive, Membership, Position};
 
 /// What a store holds of the state.
 #[derive(Debug, Default)]
@@ -110,11 +110,15 @@ pub trait StateStore: Send + Sync + 'static {
     fn log_flushed(&self, index: u64);
 }
 
-/// Reads bodies of jobs.
+/// Reads what only the store has: the bodies of jobs, and message history.
 pub trait Bodies: Send + Sync {
     /// The body of `job`, `bytes` long, is owed to a connection. Quick, reads nothing. The job
     /// exists, or existed when the answer that owes it was made in the apply that is going on.
     fn owe(&self, job: JobId, bytes: u32) -> Owed;
+
+    /// The history up to the last entry of `machine`. Quick. To be called between two entries
+    /// ([`Consensus::between_entries`](crate::Consensus::between_entries)).
+    fn archive(&self, machine: &Machine) -> Box<dyn Archive>;
 }
 
 /// A body that is owed to a connection. While it lives the body can be read, even if the job is

@@ -9,6 +9,7 @@
 //! See design 4 to 9, 11, 12, 14.
 
 mod answer;
+mod archive;
 mod boot;
 mod budget;
 mod call;
@@ -27,6 +28,7 @@ mod node;
 mod origin;
 mod peer_calls;
 mod peer_service;
+mod queue_metrics;
 mod reply_sink;
 mod server_stats;
 mod session;
@@ -35,6 +37,7 @@ mod spare_capacity;
 pub mod upkeep;
 
 pub use answer::{Answer, Delivered, TubeStats};
+pub use archive::{ArchiveReader, RecordId, StoredRecord, Term};
 pub use boot::*;
 pub use budget::Admitted;
 pub use call::{Call, Refer, Routed};
@@ -53,6 +56,7 @@ pub use metrics::NodeMetrics;
 pub use node::Node;
 pub use origin::Refused;
 pub use peer_calls::{GrpcPeers, PeerCalls};
+pub use queue_metrics::{BUCKET_BOUNDS_MS, Histogram, QueueMetrics, Times};
 pub use reply_sink::{CloseReason, ReplySink};
 pub use server_stats::ServerStats;
 pub use session::Session;

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use trellis_consensus::{Listener, Membership, Position};
-use trellis_queue::{Machine, Outcome};
+use trellis_queue::{LEVEL_3, Machine, Outcome, managed::Totals};
 use trellis_types::Timestamp;
 
 use crate::{
@@ -18,6 +18,7 @@ pub struct CoreListener {
     /// Kept until the round is over: one write per connection and round.
     effects: Effects,
     puts_refused: bool,
+    at_level_3: bool,
 }
 
 impl CoreListener {
@@ -26,6 +27,7 @@ impl CoreListener {
             core,
             effects: Effects::default(),
             puts_refused: false,
+            at_level_3: false,
         }
     }
 
@@ -41,6 +43,13 @@ impl CoreListener {
 }
 
 impl CoreListener {
+    fn hear_of_level(&mut self, machine: &Machine) {
+        if !self.at_level_3 && machine.feature_level() >= LEVEL_3 {
+            self.at_level_3 = true;
+            self.core.origin.lock().outbound.identifies_workers = true;
+        }
+    }
+
     /// Clients that came when there was only one group connect again.
     fn hear_of_groups(&self, machine: &Machine) {
         if machine.routing_version() != self.core.groups.version()
@@ -55,12 +64,17 @@ impl CoreListener {
 impl Listener for CoreListener {
     fn applied(&mut self, position: Position, _: Timestamp, outcome: Outcome, machine: &Machine) {
         self.hear_of_puts(machine);
+        self.hear_of_level(machine);
         self.hear_of_groups(machine);
         // A starting node replays entries that it has logged before.
-        if !outcome.discarded.is_empty()
+        if (outcome.counted != Totals::default() || !outcome.timings.is_empty())
             && (self.core.leading.lock().is_some()
                 || matches!(*self.core.phase.borrow(), Phase::Open(_)))
         {
+            let mut metrics = self.core.queue_metrics.lock();
+            metrics.totals = metrics.totals.plus(&outcome.counted);
+            metrics.observe(&outcome.timings, machine);
+            drop(metrics);
             let mut log = self.core.discards.lock();
             for (queue, job, reason) in outcome.discarded {
                 log.add(queue, job, reason);
@@ -86,6 +100,7 @@ impl Listener for CoreListener {
 
     fn replaced(&mut self, machine: &Machine, _: Option<Position>) {
         self.hear_of_puts(machine);
+        self.hear_of_level(machine);
         self.hear_of_groups(machine);
         let mut origin = self.core.origin.lock();
         origin.replaced(machine);
@@ -121,7 +136,7 @@ mod tests {
         let outcome = Outcome {
             events: vec![Event::Opened(origin)],
             changes: Vec::new(),
-            discarded: Vec::new(),
+            ..Outcome::default()
         };
         let position = Position {
             term: 1,

@@ -1,6 +1,9 @@
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
@@ -22,6 +25,11 @@ pub trait ReplySink: Send + Sync {
     /// Asked before a client that waits is given a job, so it must not block.
     fn has_hung_up(&self) -> bool {
         false
+    }
+
+    /// The client's IP address, if it has one.
+    fn address(&self) -> Option<IpAddr> {
+        None
     }
 }
 
@@ -113,6 +121,10 @@ impl Line {
     /// See [`ReplySink::has_hung_up`].
     pub(crate) fn has_hung_up(&self) -> bool {
         self.sink.has_hung_up()
+    }
+
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        self.sink.address()
     }
 
     pub(crate) fn set_full(&self, full: bool) {

@@ -73,6 +73,7 @@ fn pull(wait: u32, request: Option<u64>) -> Command {
             fingerprint: 0,
         }),
         only: None,
+        worker: None,
     }))
 }
 
@@ -92,6 +93,7 @@ async fn pulls(core: &Core, wait: u32, request: Option<u64>) -> Vec<Delivered> {
 
 async fn settles(core: &Core, delivered: &Delivered, end: End) -> Settled {
     let item = Settling {
+        response: None,
         job: delivered.message.job,
         attempt: delivered.message.attempt,
         end,

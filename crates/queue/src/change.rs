@@ -3,7 +3,7 @@ use trellis_types::{JobId, NodeId, SessionId};
 
 use crate::{
     TubeId,
-    managed::{DocumentId, LaneId, Span},
+    managed::{DocumentId, FiledRecord, LaneId, Span},
 };
 
 /// The only way out of the machine: the disk, live views and counters all read this list.
@@ -21,6 +21,9 @@ pub enum Change {
     },
     /// The row of this key.
     Row(Key),
+    /// A record of message history. It is deleted with the row of its segment. If it keeps a body, the store copies
+    /// the job's.
+    Record(Box<FiledRecord>),
 }
 
 /// Names one row of the machine's image. Every put moves some, so it stays small: see the test below.
@@ -52,6 +55,10 @@ pub enum Key {
     Document(DocumentId),
     /// Which group owns which tube.
     Routing,
+    /// A segment of message history.
+    Segment(u64),
+    /// The worker of a session.
+    Worker(SessionId),
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
 use trellis_types::{GroupId, JobId, NodeId, OriginId, Priority, Seconds, Timestamp, TubeName};
 
 use crate::{
-    RoutingTable,
+    RoutingTable, WorkerInfo,
     managed::{Act, DropQueue, Pull, ReplaceDocument, Send, SetQueue, Settle},
 };
 
@@ -126,6 +128,8 @@ pub enum Command {
     Act(Box<Act>),
     /// Replaces a document.
     ReplaceDocument(Box<ReplaceDocument>),
+    /// Names the worker of this session until it is closed. Feature level 3.
+    Identify(Arc<WorkerInfo>),
     /// A command that this binary could not decode although its frame was sound. Every node
     /// decides so equally; its answer is [`Answer::Undecodable`](crate::Answer::Undecodable).
     Undecodable,
@@ -197,4 +201,6 @@ pub enum Setting {
     WatchNamesMax(u32),
     /// What all members agree to understand; never decreases.
     FeatureLevel(u32),
+    /// The most bytes of message history in all queues; 0 suspends recording. Feature level 3.
+    ArchiveBytesMax(u64),
 }

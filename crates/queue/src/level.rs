@@ -23,6 +23,8 @@ impl Command {
             Self::Send(send) if send.messages.iter().any(|it| it.imported.is_some()) => LEVEL_3,
             Self::DropQueue(drop) if drop.purge.is_some() => LEVEL_3,
             Self::Pull(pull) if pull.only.is_some() => LEVEL_3,
+            Self::SetQueue(set) if set.policy.level() >= LEVEL_3 => LEVEL_3,
+            Self::Identify(_) => LEVEL_3,
             Self::Put { .. }
             | Self::Reserve { .. }
             | Self::ReserveJob { .. }

@@ -26,13 +26,15 @@ mod outcome;
 mod routing;
 mod row;
 mod view;
+mod worker;
 
 pub use change::{Change, Key};
 pub use command::{Command, LeaderCommand, Setting, Unseen};
 pub use entry::{Batch, Content, Entry, Item};
 pub use level::{FEATURE_LEVEL, LEVEL_3};
 pub use machine::{BadImage, Cursor, Machine, Messages};
-pub use outcome::{Answer, DiscardReason, Event, Fate, Outcome, Verdict};
+pub use outcome::{Answer, DiscardReason, Event, Fate, Outcome, Timing, TimingKind, Verdict};
 pub use routing::{GroupEntry, RoutingTable, Rule};
 pub use row::{JobRow, JobState, MetaRow, OriginRow, Row, TubeId, TubeRow, WaitRow};
 pub use view::{JobView, MisplacedTube, OriginView, ServerView, TubeView};
+pub use worker::{Protocol, WorkerInfo, WorkerRow};

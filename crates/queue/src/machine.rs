@@ -24,8 +24,12 @@ mod standing;
 mod tube;
 mod tubes;
 mod wait;
+mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use trellis_types::{
     JobId, NodeId, OriginId, Run, Seconds, SessionId, Timestamp, TubeName, limits,
@@ -36,12 +40,13 @@ pub use managed::{Cursor, Messages};
 
 use crate::{
     Change, Content, Entry, JobState, Key, LEVEL_3, MetaRow, Outcome, RoutingTable, TubeId,
+    WorkerInfo,
     managed::{Attributes, LaneId},
 };
 use by_name::ByName;
 use due::Due;
 use jobs::Jobs;
-use managed::{DeadLetters, Documents, Lane, Memos};
+use managed::{DeadLetters, Documents, Lane, Memos, Report};
 use origin::Live;
 use tubes::Tubes;
 
@@ -58,6 +63,8 @@ pub struct Machine {
     jobs: Jobs,
     /// Who holds what; a job is in here exactly while it is reserved.
     holds: BTreeMap<JobId, Hold>,
+    /// The workers of holds that began with a pull.
+    holders: BTreeMap<JobId, Arc<WorkerInfo>>,
     /// How many reservations of a job no client was told of. Few jobs have any.
     unseen: BTreeMap<JobId, u32>,
     tubes: Tubes,
@@ -75,6 +82,9 @@ pub struct Machine {
     dead_letters: DeadLetters,
     memos: Memos,
     documents: Documents,
+    /// The queue of each history segment, oldest first.
+    segments: BTreeMap<u64, TubeId>,
+    report: Report,
     /// Queues of which the doors have noted something. Most have nothing.
     noted: BTreeSet<TubeId>,
     /// Which group owns which tube; nothing as long as there is only one.
@@ -151,6 +161,8 @@ struct Counts {
     extras: u64,
     /// The memory of managed state. It replaces `extras` from feature level 3.
     managed_bytes: u64,
+    /// The size of all history segments.
+    archived_bytes: u64,
 }
 
 impl Machine {
@@ -179,6 +191,7 @@ impl Machine {
             meta,
             jobs: Jobs::default(),
             holds: BTreeMap::new(),
+            holders: BTreeMap::new(),
             unseen: BTreeMap::new(),
             tubes: Tubes::default(),
             names: ByName::default(),
@@ -191,6 +204,8 @@ impl Machine {
             dead_letters: DeadLetters::default(),
             memos: Memos::default(),
             documents: Documents::default(),
+            segments: BTreeMap::new(),
+            report: Report::default(),
             noted: BTreeSet::new(),
             routing: None,
             changed_lanes: BTreeSet::new(),
@@ -230,6 +245,9 @@ impl Machine {
             }
         }
         self.pulled = 0;
+        self.file_records(&mut out);
+        out.timings = std::mem::take(&mut self.report.timings);
+        out.counted = std::mem::take(&mut self.report.counted);
         self.close_books(&mut out);
         out
     }

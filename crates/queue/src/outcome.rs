@@ -1,6 +1,9 @@
 use trellis_types::{JobId, NodeId, OriginId, SessionId, TubeName};
 
-use crate::{Change, managed::Told};
+use crate::{
+    Change, TubeId,
+    managed::{Told, Totals},
+};
 
 /// What one entry did: what to tell whom, and what changed.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -12,6 +15,48 @@ pub struct Outcome {
     pub changes: Vec<Change>,
     /// Messages that a queue's policy discarded, for the node's log.
     pub discarded: Vec<(TubeName, JobId, DiscardReason)>,
+    /// For metrics.
+    pub timings: Vec<Timing>,
+    /// What was added to the totals of all queues, for metrics.
+    pub counted: Totals,
+}
+
+impl Outcome {
+    /// Adds the outcome of the next entry.
+    pub fn append(&mut self, next: Self) {
+        let Self {
+            events,
+            changes,
+            discarded,
+            timings,
+            counted,
+        } = next;
+        self.events.extend(events);
+        self.changes.extend(changes);
+        self.discarded.extend(discarded);
+        self.timings.extend(timings);
+        self.counted = self.counted.plus(&counted);
+    }
+}
+
+/// How long a message of a queue waited or ran.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    /// The queue.
+    pub tube: TubeId,
+    /// What was measured.
+    pub kind: TimingKind,
+    /// Milliseconds of cluster time.
+    pub ms: u64,
+}
+
+/// What a [`Timing`] measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimingKind {
+    /// From the time a message is due until its first delivery.
+    Wait,
+    /// From a delivery until it is acknowledged, fails or times out.
+    Run,
 }
 
 /// Why a queue's policy discarded a message.

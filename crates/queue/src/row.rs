@@ -1,11 +1,14 @@
+use std::sync::Arc;
+
 use trellis_types::{
     JobId, NodeId, OriginId, Priority, Run, Seconds, SessionId, Timestamp, TubeName,
 };
 
 use crate::{
-    Key, RoutingTable,
+    Key, RoutingTable, WorkerInfo, WorkerRow,
     managed::{
         AttributesRow, CountersRow, DocumentRow, HistoryRow, LaneRow, MemoRow, PullTerms, QueueRow,
+        SegmentRow,
     },
 };
 
@@ -43,6 +46,10 @@ pub enum Row {
     Document(Box<DocumentRow>),
     /// Which group owns which tube.
     Routing(Box<RoutingTable>),
+    /// A segment of message history.
+    Segment(Box<SegmentRow>),
+    /// The worker of a session.
+    Worker(WorkerRow),
 }
 
 /// What is there once.
@@ -80,6 +87,8 @@ pub struct MetaRow {
     pub health_confirmed: Timestamp,
     /// The first job id given out at level 3; 0 below it.
     pub first_level_3_job: u64,
+    /// See [`Setting`](crate::Setting). `None` until the leader sets it.
+    pub archive_bytes_max: Option<u64>,
 }
 
 impl MetaRow {
@@ -151,6 +160,8 @@ pub struct JobRow {
     pub body_bytes: u32,
     /// CRC-32C of the body.
     pub body_crc: u32,
+    /// The worker that has pulled it (level 3).
+    pub worker: Option<Arc<WorkerInfo>>,
 }
 
 /// Where a job is in its life.
@@ -230,6 +241,8 @@ impl Row {
             Self::Memo(row) => Key::Memo(row.hash),
             Self::Document(row) => Key::Document(row.id),
             Self::Routing(_) => Key::Routing,
+            Self::Segment(row) => Key::Segment(row.number),
+            Self::Worker(row) => Key::Worker(row.session),
         }
     }
 }

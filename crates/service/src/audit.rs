@@ -162,7 +162,7 @@ fn describe(id: OperationId, body: &[u8]) -> Option<String> {
 fn count_changed(id: OperationId, response: &[u8]) -> Option<u64> {
     match id {
         OperationId::ActOnMessages => Some(parse_json::<Progress>(response).ok()?.done),
-        OperationId::ImportMessages => {
+        OperationId::ImportMessages | OperationId::ResendMessage => {
             let sent = parse_json::<SentMessages>(response).ok()?.messages;
             Some(
                 sent.iter()

@@ -9,7 +9,7 @@ use trellis_api::{
 use crate::{
     auth,
     context::{Context, Reply},
-    messages, outgoing, queues, schedules, stats,
+    history, messages, outgoing, queues, schedules, stats,
 };
 
 /// Parses a request and executes it in this group.
@@ -48,6 +48,9 @@ pub(crate) fn execute<'a>(
         SettleMessages => messages::settle::settle,
         ListMessages => messages::browse::list,
         ShowMessage => messages::browse::show,
+        SearchMessages => history::search::search,
+        ShowTimeline => history::timeline::show,
+        ResendMessage => history::resend::resend,
         ListDeadLetters => messages::browse::dead_letters,
         ListCauses => messages::causes::list,
         SelectMessages => messages::selections::select,
@@ -56,6 +59,7 @@ pub(crate) fn execute<'a>(
         ShowHistory => stats::counters::series,
         ListKeys => stats::counters::keys,
         ListInFlight => stats::in_flight::list,
+        ListWorkers => stats::workers::list,
         ShowUsage => stats::usage::show,
         ShowCluster => stats::cluster::show,
         ListSchedules => schedules::read::list,

@@ -10,6 +10,7 @@ mod calendar;
 mod context;
 mod dispatch;
 mod error;
+mod history;
 mod idempotency;
 mod local;
 mod messages;

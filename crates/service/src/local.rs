@@ -1,6 +1,7 @@
 //! Commands and reads in this node's own group.
 
 use std::{
+    io,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
@@ -9,9 +10,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{sync::Mutex, time::Instant};
+use tokio::{
+    sync::{Mutex, Semaphore},
+    time::{Instant, timeout},
+};
 use trellis_api::{Code, Problem};
-use trellis_node::{Core, DoorState, ManagedCommand, Node, Owed, PauseTube, Unanswered, Worker};
+use trellis_node::{
+    ArchiveReader, Core, DoorState, ManagedCommand, Node, Owed, PauseTube, Unanswered, Worker,
+};
 use trellis_push::Push;
 use trellis_queue::{
     Command, Machine, RoutingTable,
@@ -29,6 +35,9 @@ use crate::{
 /// How long a response waits for memory before its request is refused.
 const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
+/// The number of requests that read history at once. Each blocks a thread and competes with jobs for the disk.
+const HISTORY_READS_MAX: usize = 4;
+
 /// The queues of this group, without authorization or routing. Clones share one response budget.
 #[derive(Clone)]
 pub struct LocalQueues(Arc<Shared>);
@@ -42,6 +51,7 @@ struct Shared {
     responses: Budget,
     waits: Budget,
     connections: Budget,
+    history_reads: Arc<Semaphore>,
     price_per_million: Option<f64>,
     /// When the latest shared catch-up began.
     caught_up: Mutex<Option<Instant>>,
@@ -81,6 +91,7 @@ impl LocalQueues {
             waits: Budget::new(capacity.waits),
             // One token often serves all workers, so a client may use most of them.
             connections: Budget::new(capacity.connections - capacity.connections / 8),
+            history_reads: Arc::new(Semaphore::new(HISTORY_READS_MAX)),
             caught_up: Mutex::default(),
         }))
     }
@@ -202,6 +213,37 @@ impl LocalQueues {
         });
         let result = reading.await.map_err(|_| Problem::unexpected())?;
         result.ok_or_else(|| Problem::new(Code::NotServing, "the node is starting"))
+    }
+
+    /// As [`Self::read_linearizable`]. Then `read`, which may block, gets the result and the history up to that state.
+    pub(crate) async fn read_history<S: Send + 'static, R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&StateView<'_>) -> S + Send + 'static,
+        read: impl FnOnce(S, &ArchiveReader) -> io::Result<R> + Send + 'static,
+    ) -> Result<R, Problem> {
+        let core = self.node()?.core();
+        let at = self.catch_up().await?;
+        let turn = timeout(RESPONSE_WAIT, self.0.history_reads.clone().acquire_owned()).await;
+        let Ok(Ok(turn)) = turn else {
+            return Err(Overload::HistoryReads.refuse(&"a client"));
+        };
+        let own = core.clone();
+        let found = core.look_with_archive(move |machine| {
+            let (now, core) = (at.max(machine.now()), &own);
+            look(&StateView { machine, now, core })
+        });
+        let stopping = || Problem::new(Code::NotServing, "the node is stopping");
+        let (state, reader) = found.await.ok_or_else(stopping)?;
+        let reading = trellis_node::blocking(move || {
+            let _turn = turn;
+            read(state, &reader)
+        });
+        reading.await.map_err(|error| {
+            Problem::new(
+                Code::NotServing,
+                format!("cannot read the history: {error}"),
+            )
+        })
     }
 
     /// As [`Self::catch_up`], but concurrent callers share one round trip. Unauthenticated requests can cause this.

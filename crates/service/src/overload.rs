@@ -32,16 +32,19 @@ pub enum Overload {
     Waits,
     /// The buffer for a request's line and headers.
     Headers,
+    /// The concurrent reads of message history.
+    HistoryReads,
 }
 
 impl Overload {
     /// All kinds.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Connections,
         Self::Requests,
         Self::Responses,
         Self::Waits,
         Self::Headers,
+        Self::HistoryReads,
     ];
 
     /// The label of the metric.
@@ -52,6 +55,7 @@ impl Overload {
             Self::Responses => "responses",
             Self::Waits => "waits",
             Self::Headers => "headers",
+            Self::HistoryReads => "history",
         }
     }
 
@@ -73,6 +77,7 @@ impl Overload {
             Self::Responses => "too many large responses that clients have not read yet",
             Self::Waits => "too many long polls and subscriptions",
             Self::Headers => "the request headers are too large",
+            Self::HistoryReads => "too many searches in progress",
         };
         COUNTS[self as usize].fetch_add(1, Ordering::Relaxed);
         LOG.note(&format_args!("{owner}: {reason}"));

@@ -6,14 +6,14 @@ use tokio::time::sleep;
 use trellis_api::{
     Operation, PathParams as _, Placement, Problem, RawRequest, RawResponse, Request, Route, Scope,
     delivery::{Lease, Pull, PulledMessages, Release, Settle},
-    fields::parse_json,
+    fields::{parse_id, parse_json},
     parse_response,
     routes::{self, OperationId},
     schedules::ScheduleName,
 };
 use trellis_node::Node;
 use trellis_push::Push;
-use trellis_types::TubeName;
+use trellis_types::{GroupId, TubeName};
 
 use crate::{
     auth::{
@@ -186,9 +186,20 @@ impl QueueService {
                 Ok(ScheduleName(name)) => schedules::route(&call, &name).await,
                 Err(_) => call.execute().await,
             },
+            Placement::MessageOwner => match self.group_of_message(&call) {
+                Some(group) => call.at_group(group).await.0,
+                None => call.execute().await,
+            },
             Placement::TokenGroup => call.at_group(TOKEN_GROUP).await.0,
             Placement::AllGroups => call.execute().await,
         }
+    }
+
+    /// `None` if the ID is invalid or no current group has assigned it.
+    fn group_of_message(&self, call: &Call<'_>) -> Option<GroupId> {
+        let group = parse_id("id", &call.params.get("id").ok()?).ok()?.group();
+        let (_, table) = self.local.routing()?;
+        (!table.group(group)?.addresses.is_empty()).then_some(group)
     }
 
     /// Checks that the caller may open a worker session, and reserves its connection.

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use rocksdb::{AsColumnFamilyRef, DB, Error, ErrorKind, InfoLogger, LogLevel, Options};
+use rocksdb::{BoundColumnFamily, DB, Error, ErrorKind, InfoLogger, LogLevel, Options};
 
 /// The first damage, or full disk, that an instance has met in the background; nothing else tells of
 /// which kind a background error was.
@@ -51,7 +51,7 @@ pub(crate) fn instance_options() -> (Options, Troubles) {
 }
 
 /// A family that the instance was opened with.
-pub(crate) fn family<'a>(db: &'a DB, name: &str) -> io::Result<&'a impl AsColumnFamilyRef> {
+pub(crate) fn family<'a>(db: &'a DB, name: &str) -> io::Result<Arc<BoundColumnFamily<'a>>> {
     db.cf_handle(name)
         .ok_or_else(|| io::Error::other(format!("RocksDB has no column family {name}")))
 }

@@ -40,16 +40,17 @@ pub fn change_a_priority(dir: &Path) -> io::Result<u64> {
     let _lock = folder::lock(dir).map_err(io::Error::other)?;
     let state = dir.join("state");
     let pointer = Pointer::read(&state)?.ok_or_else(|| codec::invalid("no state"))?;
-    let db = DB::open_cf(&Options::default(), pointer.path(&state), FAMILIES)
-        .map_err(rocks::open_error)?;
-    let meta = rocks::family(&db, "meta")?;
-    let jobs = rocks::family(&db, "jobs")?;
+    let (options, path) = (Options::default(), pointer.path(&state));
+    let families = DB::list_cf(&options, &path).map_err(rocks::open_error)?;
+    let db = DB::open_cf(&options, &path, families).map_err(rocks::open_error)?;
+    let meta = &rocks::family(&db, "meta")?;
+    let jobs = &rocks::family(&db, "jobs")?;
     let mut rows = Vec::new();
     let machine = db.get_cf(meta, "machine").map_err(rocks::io_error)?;
     let machine = machine.ok_or_else(|| codec::invalid("no machine"))?;
     rows.push(decode_row(&machine).map_err(codec::invalid)?);
     for name in ROWS {
-        for item in db.iterator_cf(rocks::family(&db, name)?, IteratorMode::Start) {
+        for item in db.iterator_cf(&rocks::family(&db, name)?, IteratorMode::Start) {
             let (_, row) = item.map_err(rocks::io_error)?;
             rows.push(decode_row(&row).map_err(codec::invalid)?);
         }
@@ -72,7 +73,7 @@ pub fn change_a_priority(dir: &Path) -> io::Result<u64> {
         .map_err(rocks::io_error)?;
     // The node opens it without a write-ahead log.
     for name in FAMILIES {
-        db.flush_cf(rocks::family(&db, name)?)
+        db.flush_cf(&rocks::family(&db, name)?)
             .map_err(rocks::io_error)?;
     }
     Ok(changed.id.0)

@@ -5,9 +5,9 @@ use std::{
 
 use trellis_beanstalk::ErrorReplies;
 use trellis_http::{Metrics, PeerMetrics, QueueMetrics, TubeMetrics};
-use trellis_node::{Counters, Node, upkeep::Status};
+use trellis_node::{Core, Counters, Node, upkeep::Status};
 use trellis_push::Push;
-use trellis_queue::{Machine, ServerView};
+use trellis_queue::{Machine, ServerView, managed::Totals};
 use trellis_service::QueueHealth;
 use trellis_types::Timestamp;
 use trellis_wire::beanstalk::Counted;
@@ -20,7 +20,7 @@ const TUBES_SHOWN: usize = 200;
 /// Tubes that are visited for the figures of the cluster, while its state stands still: a fraction of a millisecond.
 const TUBES_VISITED: usize = 1_000;
 
-/// Queues that have counters of their own: each costs the scraper nine series.
+/// Queues that have counters of their own: each costs the scraper 47 series.
 const QUEUES_SHOWN: usize = 100;
 
 /// Gathers what the metrics show of a node, when they are asked for.
@@ -63,7 +63,7 @@ impl Gather {
             (
                 machine.server(),
                 Tubes::visit(machine, now),
-                busiest(machine, now),
+                busiest(machine, node.core(), now),
             )
         })?;
         let mut gauges = gauges(&status, &server, &counters);
@@ -76,6 +76,7 @@ impl Gather {
             "Maximum number of client connections on this node",
             whole(self.connections_max as u64),
         ));
+        gauges.extend(node.core().look(history_gauges).into_iter().flatten());
         gauges.push((
             "backup_timestamp_seconds",
             "Unix time of the last backup saved from this node; 0 if there was none",
@@ -95,7 +96,7 @@ impl Gather {
             cluster: status.cluster.clone(),
             errors: self.errors.counts(),
             gauges,
-            counters: totals(&status, &server, &counters, node.core().discarded()),
+            counters: totals(&status, &server, &counters),
             commands: Counted::ALL
                 .iter()
                 .zip(counters.commands)
@@ -107,6 +108,11 @@ impl Gather {
             // The certificates are there before a node is.
             tls: Vec::new(),
             queues,
+            all_queues: Some(node.core().queue_metrics(|all| QueueMetrics {
+                name: String::new(),
+                messages: events(&all.totals),
+                times: all.times,
+            })),
             statuses: conditions
                 .map(|(code, count)| (code.name(), count))
                 .collect(),
@@ -169,7 +175,7 @@ fn health_gauges(health: &QueueHealth) -> [(&'static str, &'static str, i64); 4]
 }
 
 /// What happened in the queues with most operations, of the first tubes.
-fn busiest(machine: &Machine, now: Timestamp) -> Vec<QueueMetrics> {
+fn busiest(machine: &Machine, core: &Core, now: Timestamp) -> Vec<QueueMetrics> {
     let queues = machine.tubes().take(TUBES_VISITED);
     let queues = queues.filter(|name| machine.is_queue(name));
     let totals = queues.filter_map(|name| Some((name, machine.queue(name, now)?.managed?.totals)));
@@ -178,19 +184,42 @@ fn busiest(machine: &Machine, now: Timestamp) -> Vec<QueueMetrics> {
     totals.truncate(QUEUES_SHOWN);
     let shown = totals.into_iter().map(|(name, totals)| QueueMetrics {
         name: name.to_string(),
-        messages: vec![
-            ("sent", totals.sent),
-            ("delivered", totals.delivered),
-            ("done", totals.done),
-            ("failed", totals.failed),
-            ("died", totals.died),
-            ("dropped", totals.dropped),
-            ("expired", totals.expired),
-            ("deleted", totals.deleted),
-            ("duplicates", totals.duplicates),
-        ],
+        messages: events(&totals),
+        times: (machine.tube_id(name))
+            .map(|tube| core.queue_metrics(|metrics| metrics.total(tube)))
+            .unwrap_or_default(),
     });
     shown.collect()
+}
+
+fn events(totals: &Totals) -> Vec<(&'static str, u64)> {
+    vec![
+        ("sent", totals.sent),
+        ("delivered", totals.delivered),
+        ("done", totals.done),
+        ("failed", totals.failed),
+        ("died", totals.died),
+        ("dropped", totals.dropped),
+        ("expired", totals.expired),
+        ("deleted", totals.deleted),
+        ("duplicates", totals.duplicates),
+    ]
+}
+
+fn history_gauges(machine: &Machine) -> [(&'static str, &'static str, i64); 2] {
+    let (bytes, limit) = machine.archive_bytes();
+    [
+        (
+            "history_bytes",
+            "Size of the message history of all queues",
+            whole(bytes),
+        ),
+        (
+            "history_suspended",
+            "Whether message history is not recorded for lack of disk space",
+            (limit == Some(0)).into(),
+        ),
+    ]
 }
 
 /// What was found in the first tubes.
@@ -433,19 +462,8 @@ fn totals(
     status: &Status,
     server: &ServerView,
     counters: &Counters,
-    (dropped, expired): (u64, u64),
 ) -> Vec<(&'static str, &'static str, u64)> {
     vec![
-        (
-            "messages_dropped",
-            "Failed messages that any queue has dropped since startup",
-            dropped,
-        ),
-        (
-            "messages_expired",
-            "Messages that have exceeded the retention period of any queue since startup",
-            expired,
-        ),
         (
             "client_connections_accepted",
             "Client connections since startup",

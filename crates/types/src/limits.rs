@@ -92,6 +92,18 @@ pub const LABELS_BYTES_MAX: usize = 512;
 /// Bytes that are kept of what a worker says of a failure.
 pub const ERROR_BYTES_MAX: usize = 200;
 
+/// The longest name, token name or address that is stored for a worker.
+pub const WORKER_TEXT_BYTES_MAX: usize = 64;
+
+/// The size of a queue's history, unless it sets `history_bytes`.
+pub const HISTORY_BYTES_DEFAULT: u64 = 1 << 30;
+
+/// The largest body that history keeps.
+pub const HISTORY_BODY_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The bodies that one log entry may copy into history. A mass deletion must not stall the store.
+pub const HISTORY_BODIES_PER_ENTRY_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
 /// Bytes of an `Idempotency-Key`, or of what a message is called so that a second one is known.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 

@@ -4,6 +4,7 @@ mod bodies;
 mod changes;
 mod commands;
 mod failover;
+mod history;
 mod import;
 mod on_call;
 mod project;

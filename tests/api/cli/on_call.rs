@@ -45,7 +45,7 @@ impl Shell {
         }
     }
 
-    fn wait_for_metrics(&self, expected: &[&str]) {
+    pub(super) fn wait_for_metrics(&self, expected: &[&str]) {
         wait_for(&format!("the metrics {expected:?}"), || {
             let metrics = get(self.cluster.admin_address(0), "/metrics")
                 .map_err(|error| error.to_string())?;
@@ -323,8 +323,8 @@ fn alert_metrics_cover_all_queues_and_the_backup_time_survives_a_restart() {
     shell.ok("queues create expiring --retention 1");
     shell.ok("queues send expiring 1");
     shell.wait_for_metrics(&[
-        "messages_dropped_total 3",
-        "messages_expired_total 1",
+        r#"messages_total{event="dropped"} 3"#,
+        r#"messages_total{event="expired"} 1"#,
         "dead_letters 3",
         "backlog_age_seconds 0",
         "schedules_missed 0",

@@ -35,11 +35,12 @@ pub enum Invariant {
     M7,
     M8,
     M9,
+    M10,
 }
 
 impl Invariant {
     /// What is also decided under managed load.
-    pub const MANAGED: [Self; 9] = [
+    pub const MANAGED: [Self; 10] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -49,6 +50,7 @@ impl Invariant {
         Self::M7,
         Self::M8,
         Self::M9,
+        Self::M10,
     ];
 
     /// What is decided besides if several groups share their tubes.
@@ -108,6 +110,9 @@ impl Invariant {
             Self::M7 => "a message body is delivered unaltered",
             Self::M8 => "on a healthy cluster, a consumer's failure, timeout or crash counts",
             Self::M9 => "every queue drains and every deletion finishes once the faults are over",
+            Self::M10 => {
+                "message history agrees with what clients saw, and has gaps only for a reason"
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{io::ErrorKind, sync::Once, time::Duration};
 
-use trellis_api::RawRequest;
+use trellis_api::{RawRequest, workers::WORKER_NAME};
 use trellis_types::limits;
 use ureq::{
     Agent, Body, Timeout,
@@ -27,6 +27,7 @@ pub struct Client {
     pub(super) nodes: Nodes,
     agent: Agent,
     token: Option<String>,
+    worker_name: Option<String>,
     /// Limits the warning about unreachable groups to one per command.
     pub(super) warning: Once,
 }
@@ -76,6 +77,14 @@ impl Client {
         })
     }
 
+    /// Names this client in lists of workers and in history.
+    pub(crate) fn named(self, name: String) -> Self {
+        Self {
+            worker_name: Some(name),
+            ..self
+        }
+    }
+
     /// A client for one node, without a token, for probes.
     pub fn anonymous(address: &str, timeout: Duration) -> Self {
         Self::build([address].into_iter(), timeout, None, TlsConfig::default())
@@ -101,6 +110,7 @@ impl Client {
             nodes: Nodes::new(urls.collect()),
             agent: config.build().into(),
             token: None,
+            worker_name: None,
             warning: Once::new(),
         }
     }
@@ -142,7 +152,10 @@ impl Client {
     }
 
     fn request(&self, url: &str, target: &str) -> Builder {
-        let request = Request::builder().uri(format!("{url}{target}"));
+        let mut request = Request::builder().uri(format!("{url}{target}"));
+        if let Some(name) = &self.worker_name {
+            request = request.header(WORKER_NAME, name);
+        }
         match &self.token {
             Some(token) => request.header(header::AUTHORIZATION, format!("Bearer {token}")),
             None => request,

@@ -47,6 +47,15 @@ pub(crate) fn duration(seconds: u64) -> String {
     }
 }
 
+/// Formats milliseconds as `40ms`, `2.5s` or `5m`.
+pub(crate) fn milliseconds(ms: u64) -> String {
+    match ms {
+        0..1_000 => format!("{ms}ms"),
+        1_000..10_000 => format!("{}.{}s", ms / 1_000, ms % 1_000 / 100),
+        _ => duration(ms / 1_000),
+    }
+}
+
 /// A warning if a response of either port lacks the data of some groups.
 pub(crate) fn unreachable_groups(response: &Value) -> Option<String> {
     let groups = response["silent_groups"].as_array()?;

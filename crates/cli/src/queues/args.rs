@@ -67,13 +67,49 @@ pub enum QueuesCommand {
         api: ApiArgs,
     },
     /// Show the status, settings, backlog, counters and webhook of a queue.
-    #[command(alias = "show")]
     Stats {
         /// Queue name.
         queue: String,
         /// Show the counters over time instead: for the last 1h, 24h or 7d.
         #[arg(long, value_name = "TIME", value_parser = range)]
         range: Option<Range>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Show what happened to a message: its state, and each attempt that history has.
+    ///
+    /// With the name of a queue, this is the same as `stats`.
+    Show {
+        /// Message ID, such as msg_41, or the ID of a beanstalkd job.
+        id: String,
+        #[arg(long, value_name = "TIME", value_parser = range, hide = true)]
+        range: Option<Range>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Find messages in all states, including finished ones if the queue keeps history.
+    Search(SearchArgs),
+    /// Send a finished message again, as a new message.
+    ///
+    /// The queue must keep history. The copy has the same body, key, labels and priority.
+    Resend {
+        /// Queue whose history has the message.
+        queue: String,
+        /// Message ID.
+        id: String,
+        /// Key that identifies this request, so that a retry sends no second copy.
+        #[arg(long, value_name = "KEY")]
+        idempotency_key: Option<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// List the workers of queues and plain tubes, and the messages that they hold.
+    Workers {
+        /// Queue or tube. Default: all.
+        queue: Option<String>,
+        /// Maximum number of workers.
+        #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+        limit: u32,
         #[command(flatten)]
         common: CommonArgs,
     },
@@ -330,6 +366,34 @@ pub struct PageArgs {
     /// Cursor of the next page, printed on the last line of the previous page.
     #[arg(long, value_name = "CURSOR")]
     pub cursor: Option<String>,
+}
+
+/// Arguments of `trellis queues search`.
+#[derive(Debug, Args)]
+pub struct SearchArgs {
+    /// Queue or tube.
+    pub(super) queue: String,
+    /// Match only messages whose body contains this text.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub(super) text: Option<String>,
+    /// Match only the message with this ID.
+    #[arg(long)]
+    pub(super) id: Option<String>,
+    /// Match only messages with this key.
+    #[arg(long)]
+    pub(super) key: Option<String>,
+    /// Match only messages with this label. Can be repeated.
+    #[arg(long = "label", value_name = "NAME=VALUE")]
+    pub(super) labels: Vec<String>,
+    #[command(flatten)]
+    pub(super) errors: ErrorArgs,
+    /// Match only this state. Default: all.
+    #[arg(long, value_parser = ["ready", "delayed", "in-flight", "dead", "finished"])]
+    pub(super) state: Option<String>,
+    #[command(flatten)]
+    pub(super) page: PageArgs,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
 }
 
 /// Arguments of `trellis queues send`.

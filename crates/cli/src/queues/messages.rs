@@ -11,7 +11,10 @@ use trellis_api::{
     search::{DeadLetterQuery, MessageQuery},
 };
 
-use super::args::{ErrorArgs, FilterArgs, PageArgs};
+use super::{
+    args::{ErrorArgs, FilterArgs, PageArgs},
+    history::format_exit,
+};
 use crate::{
     args::CommonArgs,
     client::queue_name,
@@ -115,6 +118,9 @@ fn excerpt(message: &Message) -> String {
 }
 
 fn format_state(message: &Message) -> String {
+    if let Some(exit) = &message.finished {
+        return format!("{} at {}", format_exit(exit), exit.at);
+    }
     let state = message.state.map(|state| value_text(&json!(state)));
     let state = state.unwrap_or_default().replace('_', " ");
     match message.ready_in_ms.or(message.lease_ends_in_ms) {

@@ -11,7 +11,9 @@ mod input;
 mod messages;
 mod overview;
 mod send;
+mod series;
 mod settings;
+mod workers;
 
 use trellis_api::delivery::Pull;
 
@@ -44,12 +46,34 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             confirm,
             api,
         } => delete::delete(&queue, &confirm, &api),
-        QueuesCommand::Stats {
+        QueuesCommand::Show {
+            id,
+            range: None,
+            common,
+        } if history::is_message(&id, &common)? => history::show(&id, &common),
+        QueuesCommand::Search(args) => history::search(&args),
+        QueuesCommand::Resend {
+            queue,
+            id,
+            idempotency_key,
+            common,
+        } => history::resend(&queue, &id, idempotency_key, &common),
+        QueuesCommand::Workers {
+            queue,
+            limit,
+            common,
+        } => workers::list(queue, limit, &common),
+        QueuesCommand::Show {
+            id: queue,
+            range,
+            common,
+        }
+        | QueuesCommand::Stats {
             queue,
             range,
             common,
         } => match range {
-            Some(range) => history::show(&queue, range, &common),
+            Some(range) => series::show(&queue, range, &common),
             None => overview::stats(&queue, &common),
         },
         QueuesCommand::Pause { queue, time, api } => overview::pause(&queue, time, &api),

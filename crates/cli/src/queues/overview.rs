@@ -17,7 +17,7 @@ use crate::{
     exit::{Exit, Failure},
     output::{
         consumer::describe_consumer,
-        duration, one_line, print,
+        duration, milliseconds, one_line, print,
         table::{QueueRow, queue_table},
     },
 };
@@ -163,6 +163,15 @@ fn format_stats(stats: Stats) -> String {
         ];
         let rates = rates.map(|(name, rate)| format!("{name} {}", json!(rate)));
         text += &format!("per minute: {}\n", rates.join(", "));
+    }
+    for (name, times) in [("wait", stats.wait), ("run", stats.run)] {
+        text.extend(times.map(|times| {
+            let (p50, p95) = (milliseconds(times.p50_ms), milliseconds(times.p95_ms));
+            format!(
+                "{name} time: p50 {p50}, p95 {p95} ({} in the last 5 to 10 minutes)\n",
+                times.count
+            )
+        }));
     }
     if let Some(totals) = stats.totals {
         let totals = [

@@ -10,7 +10,7 @@ use trellis_api::{
 use crate::{
     client::ClientError,
     output::{duration, json::plain_text},
-    units::{Limit, age, limit, rate, seconds, size},
+    units::{Limit, age, bytes, limit, rate, seconds, size},
 };
 
 /// The number of retry delays listed before the ellipsis.
@@ -76,6 +76,12 @@ pub struct SettingsArgs {
     /// Refuse new messages. Reopen the queue with --closed=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     closed: Option<bool>,
+    /// Keep finished messages and every attempt for this long, such as 24h. Default: `off`, which deletes the history.
+    #[arg(long, value_name = "TIME", value_parser = history)]
+    history: Option<Limit<u32>>,
+    /// Maximum size of the history; the oldest part is deleted first. Default: 1GiB.
+    #[arg(long, value_name = "SIZE", value_parser = bytes)]
+    history_bytes: Option<u64>,
 }
 
 /// Values of `--exhausted`.
@@ -109,6 +115,8 @@ impl SettingsArgs {
             per_key_ordered,
             per_key_fair,
             closed,
+            history,
+            history_bytes,
         } = *self;
         let per_key = match (per_key_concurrency, per_key_ordered, per_key_fair) {
             (None, None, None) => None,
@@ -139,7 +147,18 @@ impl SettingsArgs {
             rate,
             per_key,
             closed,
+            history_s: history,
+            history_bytes: history_bytes.map(Some),
         })
+    }
+}
+
+fn history(text: &str) -> Result<Limit<u32>, String> {
+    match text {
+        "off" | "none" | "0" => Ok(None),
+        _ => seconds(text)
+            .map(Some)
+            .map_err(|error| format!("{error}, or `off`")),
     }
 }
 
@@ -186,6 +205,8 @@ pub(super) fn retry_summary(settings: &Settings) -> String {
                 fair: _,
             },
         closed: _,
+        history_s: _,
+        history_bytes: _,
     } = settings;
     let last = match (dead_letter_queue, exhausted) {
         (Some(queue), _) => format!("it moves to {queue}"),

@@ -6,6 +6,7 @@ mod script;
 mod shutdown;
 
 use std::{
+    fs,
     io::{self, Write as _},
     sync::{Arc, mpsc},
     thread,
@@ -20,7 +21,7 @@ use trellis_api::{
     messages::{Encoding, Message},
     routes::{PullMessages, SettleMessages, ShowQueue},
 };
-use trellis_types::TubeName;
+use trellis_types::{TubeName, limits};
 
 use crate::{
     args::ApiArgs,
@@ -59,6 +60,9 @@ pub struct WorkerArgs {
     /// limit.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = age)]
     time_limit: Limit<u32>,
+    /// Name of this worker in `queues workers` and in history. Default: HOSTNAME:PID.
+    #[arg(long, value_parser = worker_name)]
+    name: Option<String>,
     #[command(flatten)]
     endpoint: ApiArgs,
 }
@@ -66,7 +70,12 @@ pub struct WorkerArgs {
 /// Runs until SIGTERM, SIGINT or SIGHUP, then lets running commands finish. A second signal kills them and releases
 /// their messages.
 pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
-    let cluster = Arc::new(args.endpoint.connect_with_timeout(READ_TIMEOUT)?);
+    let name = args.name.clone().unwrap_or_else(default_name);
+    let cluster = Arc::new(
+        args.endpoint
+            .connect_with_timeout(READ_TIMEOUT)?
+            .named(name),
+    );
     let queues = args.queues.iter().map(|name| check_queue(&cluster, name));
     let queues = queues.collect::<Result<Vec<_>, _>>()?;
     let shutdown = Arc::new(Shutdown::default());
@@ -112,6 +121,22 @@ pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
         }
     }
     failures.try_recv().map_or(Ok(()), Err)
+}
+
+/// The name is sent as an HTTP header.
+fn worker_name(text: &str) -> Result<String, String> {
+    let max = limits::WORKER_TEXT_BYTES_MAX;
+    let is_printable = text.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+    match is_printable && (1..=max).contains(&text.len()) {
+        true => Ok(text.to_owned()),
+        false => Err(format!("expected 1 to {max} printable ASCII characters")),
+    }
+}
+
+fn default_name() -> String {
+    let mut host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    host.retain(|letter| letter.is_ascii_graphic());
+    format!("{host}:{}", std::process::id())
 }
 
 /// Fails if the queue does not exist or no node responds.

@@ -13,12 +13,12 @@ use tokio::sync::Notify;
 use trellis_queue::{Change, Key, Machine, Row};
 use trellis_rpc::{
     pb,
-    queue::{decode_row, encode_row},
+    queue::{archive, decode_row, encode_row},
 };
 use trellis_types::JobId;
 
 use crate::{
-    Bodies, Loaded, Membership, Owed, Position, Snapshot, SnapshotFile, SnapshotReceiver,
+    Archive, Bodies, Loaded, Membership, Owed, Position, Snapshot, SnapshotFile, SnapshotReceiver,
     StateStore,
 };
 
@@ -60,9 +60,13 @@ struct Inner {
 struct Image {
     rows: BTreeMap<Key, Row>,
     bodies: BTreeMap<JobId, Bytes>,
+    archive: Records,
     applied: Option<Position>,
     membership: Membership,
 }
+
+/// The keys and values of message history.
+type Records = BTreeMap<Vec<u8>, Bytes>;
 
 /// What one entry changed.
 struct Window {
@@ -70,6 +74,30 @@ struct Window {
     membership: Option<Membership>,
     rows: Vec<(Key, Option<Row>)>,
     bodies: Vec<(JobId, Bytes)>,
+    records: Records,
+}
+
+impl Window {
+    fn write_records(&self, stored: &mut Records) {
+        stored.extend(self.records.clone());
+        for (key, row) in &self.rows {
+            if let (Key::Segment(number), None) = (key, row) {
+                let keys = archive::keys_of(*number);
+                stored.retain(|key, _| !keys.contains(key));
+            }
+        }
+    }
+}
+
+impl Inner {
+    /// The history as it is once all windows are written.
+    fn archive(&self) -> Records {
+        let mut records = self.image.archive.clone();
+        for window in &self.windows {
+            window.write_records(&mut records);
+        }
+        records
+    }
 }
 
 impl MemoryState {
@@ -132,6 +160,7 @@ impl MemoryState {
 
 impl Image {
     fn write(&mut self, window: Window) {
+        window.write_records(&mut self.archive);
         self.bodies.extend(window.bodies);
         for (key, row) in window.rows {
             match (row, key) {
@@ -162,7 +191,7 @@ impl Image {
         })
     }
 
-    /// One file: the head, the number of rows, the rows, the bodies.
+    /// One file: the head, the number of rows, the rows, the same for history, the bodies.
     fn encode(&self) -> Bytes {
         let head = pb::SnapshotManifest {
             position: self.applied.map(Into::into),
@@ -178,6 +207,11 @@ impl Image {
         put(&(self.rows.len() as u64).to_be_bytes());
         for row in self.rows.values() {
             put(&encode_row(row));
+        }
+        put(&(self.archive.len() as u64).to_be_bytes());
+        for (key, value) in &self.archive {
+            put(key);
+            put(value);
         }
         for (job, body) in &self.bodies {
             put(&job.0.to_be_bytes());
@@ -213,6 +247,10 @@ impl Image {
             let row = decode_row(&part()?.ok_or_else(damaged)?).map_err(io::Error::other)?;
             image.rows.insert(row.key(), row);
         }
+        for _ in 0..number(part()?)? {
+            let (key, value) = part()?.zip(part()?).ok_or_else(damaged)?;
+            image.archive.insert(key.to_vec(), value);
+        }
         while let Some(job) = part()? {
             let job = JobId(number(Some(job))?);
             image.bodies.insert(job, part()?.ok_or_else(damaged)?);
@@ -242,6 +280,7 @@ impl StateStore for MemoryState {
             membership: membership.cloned(),
             rows: Vec::new(),
             bodies: Vec::new(),
+            records: Records::new(),
         };
         for job in std::mem::take(&mut inner.ended) {
             inner.bodies.remove(&job);
@@ -251,6 +290,13 @@ impl StateStore for MemoryState {
                 Change::Body { job, body } => {
                     inner.bodies.insert(job, body.clone());
                     window.bodies.push((job, body));
+                }
+                Change::Record(filed) => {
+                    let exit = filed.record.exit.as_ref().filter(|exit| exit.keeps_body);
+                    let body = exit.and_then(|_| inner.bodies.get(&filed.record.job).cloned());
+                    archive::encode(&filed, body.unwrap_or_default(), |key, value| {
+                        window.records.insert(key, value.into());
+                    });
                 }
                 Change::Row(key) => {
                     let row = machine.row(key);
@@ -304,6 +350,7 @@ impl StateStore for MemoryState {
             let image = Image {
                 rows: machine.rows().map(|row| (row.key(), row)).collect(),
                 bodies: inner.bodies.clone(),
+                archive: inner.archive(),
                 applied: newest.or(inner.image.applied),
                 membership: membership.unwrap_or_else(|| inner.image.membership.clone()),
             };
@@ -386,6 +433,10 @@ impl StateStore for MemoryState {
 }
 
 impl Bodies for MemoryState {
+    fn archive(&self, _: &Machine) -> Box<dyn Archive> {
+        Box::new(self.0.inner.lock().archive())
+    }
+
     fn owe(&self, job: JobId, _bytes: u32) -> Owed {
         Owed::at_hand(
             self.0

@@ -166,8 +166,7 @@ impl StateMachine {
                         if nth == 0 {
                             outcome = next;
                         } else {
-                            outcome.events.extend(next.events);
-                            outcome.changes.extend(next.changes);
+                            outcome.append(next);
                         }
                     }
                     self.applied

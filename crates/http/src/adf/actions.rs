@@ -187,6 +187,7 @@ pub(super) async fn finish(
         job: delivery.job,
         attempt: delivery.attempt,
         end,
+        response: None,
     };
     let settle = Settle {
         tube: queue.clone(),

@@ -77,7 +77,7 @@ pub(super) async fn ask(
                 Action::Pull => match (adf.local.reserve_connection(&caller))
                     .and_then(|slot| Ok((slot, adf.local.reserve_wait(&caller)?)))
                 {
-                    Ok(_waiting) => adf.pull(&request).await.map(|(done, permit)| {
+                    Ok(_waiting) => adf.pull(&caller, &request).await.map(|(done, permit)| {
                         memory = permit;
                         done
                     }),

@@ -9,11 +9,12 @@ use trellis_api::{Code, Problem};
 use trellis_node::Delivered;
 use trellis_push::Kind;
 use trellis_queue::{
-    Machine,
+    Machine, Protocol,
     managed::{DocumentKind, Phase, Pull},
 };
 use trellis_service::{
-    LeaseGuard, LocalQueues, Permit, StateView, check_consumer, hash, read_body, recheck_consumer,
+    Caller, LeaseGuard, LocalQueues, Permit, StateView, check_consumer, hash, read_body,
+    recheck_consumer,
 };
 use trellis_types::{JobId, TubeName, limits};
 use trellis_wire::adf::{Action, Done, Request, Unsayable};
@@ -109,7 +110,11 @@ impl Drop for Waits<'_> {
 
 impl Adf {
     /// Gets a message, or waits for one. The permit covers the memory of the response.
-    pub(super) async fn pull(&self, request: &Request) -> Result<(Done, Permit), String> {
+    pub(super) async fn pull(
+        &self,
+        caller: &Caller,
+        request: &Request,
+    ) -> Result<(Done, Permit), String> {
         let problem = |problem: Problem| words(&problem, &request.queue);
         let taken = || is_taken(&request.id);
         let _waits = Waits::new(self, &request.id).ok_or_else(taken)?;
@@ -117,7 +122,7 @@ impl Adf {
         if live.is_some() {
             return Err(taken());
         }
-        let Some(came) = self.wait(&request.queue).await.map_err(problem)? else {
+        let Some(came) = self.wait(caller, &request.queue).await.map_err(problem)? else {
             return Err(format!("the queue {} is empty", request.queue));
         };
         let guard = LeaseGuard::new(&self.local, true);
@@ -164,7 +169,7 @@ impl Adf {
         }
     }
 
-    async fn wait(&self, queue: &TubeName) -> Result<Option<Delivered>, Problem> {
+    async fn wait(&self, caller: &Caller, queue: &TubeName) -> Result<Option<Delivered>, Problem> {
         check_consumer(&self.local, queue, Kind::Pull)?;
         let pull = Pull {
             tube: queue.clone(),
@@ -175,6 +180,7 @@ impl Adf {
             lease: true,
             request: None,
             only: None,
+            worker: Some(caller.as_worker(Protocol::Http)),
         };
         let mut answer = self.local.execute(pull.clone()).await;
         if answer.as_ref().is_err_and(is_no_queue) {

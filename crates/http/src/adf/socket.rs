@@ -254,7 +254,7 @@ impl Connection {
             let why = Overload::Requests.refuse(&self.caller.address());
             words(&why, &request.queue)
         })?;
-        let command = command(&request.queue);
+        let command = command(&self.caller, &request.queue);
         let worker = match self.free.pop() {
             Some(worker) => Ok(worker),
             None => match self.adf.local.worker(&command).await {
@@ -311,7 +311,9 @@ impl Connection {
             Err(CommandError::Refused(Refusal::NoQueue)) => {
                 match (adopt(&self.adf.local, &queue).await, worker) {
                     (Ok(()), Some(worker)) => {
-                        return self.begin(number, worker, command(&queue)).await;
+                        return self
+                            .begin(number, worker, command(&self.caller, &queue))
+                            .await;
                     }
                     (adopted, worker) => {
                         self.free.extend(worker);
@@ -510,7 +512,7 @@ fn go_together(one: &Request, next: &Request) -> bool {
     are_alike && one.queue == next.queue
 }
 
-fn command(queue: &TubeName) -> managed::Pull {
+fn command(caller: &Caller, queue: &TubeName) -> managed::Pull {
     managed::Pull {
         tube: queue.clone(),
         max: 1,
@@ -520,5 +522,6 @@ fn command(queue: &TubeName) -> managed::Pull {
         lease: false,
         request: None,
         only: None,
+        worker: Some(caller.as_worker(trellis_queue::Protocol::WebSocket)),
     }
 }

@@ -5,6 +5,7 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet},
     metrics::MetricType,
 };
+use trellis_node::{BUCKET_BOUNDS_MS, Histogram, Times};
 use trellis_tls::PortFigures;
 
 /// A snapshot of the node's metrics.
@@ -36,6 +37,8 @@ pub struct Metrics {
     pub tls: Vec<PortFigures>,
     /// Counters of the busiest queues.
     pub queues: Vec<QueueMetrics>,
+    /// The same for all queues together, since this node started.
+    pub all_queues: Option<QueueMetrics>,
     /// The number of all queues and tubes, by status code.
     pub statuses: Vec<(String, u64)>,
 }
@@ -47,6 +50,8 @@ pub struct QueueMetrics {
     pub name: String,
     /// Messages by event.
     pub messages: Vec<(&'static str, u64)>,
+    /// Wait and run times since this node started.
+    pub times: Times,
 }
 
 /// The replication state of a member.
@@ -147,6 +152,8 @@ impl Collector for Metrics {
         self.encode_peers(&mut encoder)?;
         self.encode_tls(&mut encoder)?;
         self.encode_queues(&mut encoder)?;
+        self.encode_totals(&mut encoder)?;
+        self.encode_times(&mut encoder)?;
         self.encode_statuses(&mut encoder)?;
         self.encode_tubes(&mut encoder)
     }
@@ -233,6 +240,57 @@ impl Metrics {
         Ok(())
     }
 
+    fn encode_totals(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let Some(all) = &self.all_queues else {
+            return Ok(());
+        };
+        let help = "Messages of all managed queues by event, since startup";
+        let mut messages =
+            encoder.encode_descriptor("messages", help, None, MetricType::Counter)?;
+        for (event, count) in &all.messages {
+            messages
+                .encode_family(&[("event", *event)])?
+                .encode_counter::<NoLabelSet, _, u64>(count, None)?;
+        }
+        Ok(())
+    }
+
+    fn encode_times(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let Some(all) = &self.all_queues else {
+            return Ok(());
+        };
+        type OfQueue = fn(&QueueMetrics) -> &Histogram;
+        let kinds: [(&str, &str, OfQueue); 2] = [
+            (
+                "wait_seconds",
+                "Time from when a message is due until its first delivery",
+                |queue| &queue.times.wait,
+            ),
+            (
+                "run_seconds",
+                "Time from a delivery until it is acknowledged, fails or times out",
+                |queue| &queue.times.run,
+            ),
+        ];
+        for (name, help, of) in kinds {
+            let (total, about) = (format!("message_{name}"), format!("{help}, in all queues"));
+            let metric = encoder.encode_descriptor(&total, &about, None, MetricType::Histogram)?;
+            encode_histogram(metric, of(all))?;
+            if self.queues.is_empty() {
+                continue;
+            }
+            let name = format!("queue_{name}");
+            let help = format!("{help}; reported for the busiest queues only");
+            let mut metric =
+                encoder.encode_descriptor(&name, &help, None, MetricType::Histogram)?;
+            for queue in &self.queues {
+                let labels = [("queue", queue.name.as_str())];
+                encode_histogram(metric.encode_family(&labels)?, of(queue))?;
+            }
+        }
+        Ok(())
+    }
+
     fn encode_statuses(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         if self.statuses.is_empty() {
             return Ok(());
@@ -307,6 +365,17 @@ impl Metrics {
     }
 }
 
+fn encode_histogram(
+    mut metric: MetricEncoder<'_>,
+    times: &Histogram,
+) -> Result<(), std::fmt::Error> {
+    let seconds = |ms: u64| ms as f64 / 1_000.0;
+    // The encoder writes the largest number as `+Inf`.
+    let bounds = BUCKET_BOUNDS_MS.map(seconds).into_iter().chain([f64::MAX]);
+    let buckets: Vec<_> = bounds.zip(times.buckets).collect();
+    metric.encode_histogram::<NoLabelSet>(seconds(times.sum_ms), times.count(), &buckets, None)
+}
+
 fn each<'a>(
     metric: &mut MetricEncoder<'_>,
     peers: &'a [PeerMetrics],
@@ -368,7 +437,9 @@ mod tests {
                 done: 12,
                 failed: 13,
             }],
+            all_queues: None,
             queues: vec![QueueMetrics {
+                times: Times::default(),
                 name: "mail".into(),
                 messages: vec![("sent", 12)],
             }],

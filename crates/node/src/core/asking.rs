@@ -140,6 +140,7 @@ impl Drop for Asked {
                 .map(|late| Settling {
                     job: late.message.job,
                     attempt: late.message.attempt,
+                    response: None,
                     end: End::Release {
                         delay_ms: 0,
                         order: Order::Own,

@@ -23,16 +23,10 @@ pub(crate) struct DiscardLog {
     /// The keys of `pending`, oldest first.
     order: Vec<Source>,
     logged: Option<Instant>,
-    /// Messages dropped and expired since this node started serving.
-    pub(crate) totals: (u64, u64),
 }
 
 impl DiscardLog {
     pub(crate) fn add(&mut self, queue: TubeName, job: JobId, reason: DiscardReason) {
-        match reason {
-            DiscardReason::RetriesExhausted | DiscardReason::Rejected => self.totals.0 += 1,
-            DiscardReason::Expired => self.totals.1 += 1,
-        }
         let (_, count) = self
             .pending
             .entry((queue, reason))

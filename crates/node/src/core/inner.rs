@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tonic::Status;
 use tracing::{info, warn};
+use trellis_consensus::Consensus;
 use trellis_rpc::pb;
 use trellis_types::{OriginId, Timestamp, TubeName};
 
@@ -80,6 +81,10 @@ impl Inner {
     /// The other nodes, once this one takes part.
     pub(crate) fn peers(&self) -> Option<Arc<dyn PeerCalls>> {
         self.running.get().map(|running| running.peers.clone())
+    }
+
+    pub(crate) fn consensus(&self) -> Option<&Consensus> {
+        self.running.get().map(|running| &running.consensus)
     }
 
     /// See [`until_departed`].

@@ -34,8 +34,8 @@ use trellis_rpc::pb;
 use trellis_types::{JobId, NodeId, Run, Timestamp, TubeName};
 
 use crate::{
-    Budget, Clocks, CloseReason, CoreListener, Counters, Line, NodeMetrics, NodeSettings, Refused,
-    ReplySink, Session, WallClock,
+    Budget, Clocks, CloseReason, CoreListener, Counters, Line, NodeMetrics, NodeSettings,
+    QueueMetrics, Refused, ReplySink, Session, WallClock,
     groups::{self, Groups},
     leader::{LeaderEvent, LeaderHandle, serve_forward, watch_role},
     origin::{Origin, Phase, forward},
@@ -109,6 +109,7 @@ pub(crate) struct Inner {
     /// See [`Core::report_incident`].
     incidents: AtomicU64,
     pub(crate) discards: Mutex<discards::DiscardLog>,
+    pub(crate) queue_metrics: Mutex<QueueMetrics>,
     running: OnceLock<Running>,
     doors: watch::Sender<DoorState>,
     /// False while a door is about to open its addresses.
@@ -167,6 +168,7 @@ impl Core {
             started: crate::now(),
             incidents: AtomicU64::new(0),
             discards: Mutex::default(),
+            queue_metrics: Mutex::default(),
             running: OnceLock::new(),
             doors: watch::Sender::new(DoorState::Closed { why: "starting" }),
             listens: AtomicBool::new(true),
@@ -341,9 +343,9 @@ impl Core {
         self.0.with_origin(|origin| origin.counters)
     }
 
-    /// The messages that all queues have dropped, and that have expired, since this node started serving.
-    pub fn discarded(&self) -> (u64, u64) {
-        self.0.discards.lock().totals
+    /// Reads the metrics of the managed queues. `apply` waits meanwhile.
+    pub fn queue_metrics<R>(&self, read: impl FnOnce(&QueueMetrics) -> R) -> R {
+        read(&self.0.queue_metrics.lock())
     }
 
     /// A short look at the replicated state as this node has applied it; `None` before the start.

@@ -64,7 +64,12 @@ pub(crate) fn connect(
 ) -> Result<Session, Refused> {
     let line = Line::new(sink);
     let (sender, events) = mpsc::unbounded_channel();
-    let home_leg = LegSession::open(core, Some(line.clone()), teller(&sender, home, 0))?;
+    let home_leg = LegSession::open(
+        core,
+        Some(line.clone()),
+        line.address(),
+        teller(&sender, home, 0),
+    )?;
     let id = home_leg.session().id();
     let patience = core.0.settings.commit_timeout;
     let client = Client {
@@ -251,7 +256,7 @@ impl Client {
             if let Some(home_leg) = &mut self.home_leg {
                 home_leg.handle(up);
             }
-        } else if let Some((_, remote)) = self.legs.get(&group) {
+        } else if let Some((_, remote)) = self.legs.get_mut(&group) {
             remote.send(up);
         }
     }
@@ -264,7 +269,7 @@ impl Client {
         let tell = teller(&self.events, group, self.opened);
         let table = self.core.0.groups.table();
         let entry = table.as_ref().and_then(|(_, table)| table.group(group));
-        let remote = link::client::open(&self.core, entry, tell);
+        let remote = link::client::open(&self.core, entry, self.line.address(), tell);
         self.legs.insert(group, (self.opened, remote));
     }
 

@@ -110,6 +110,7 @@ impl Origin {
                         session.end_wait = false;
                     }
                 }
+                Rider::Identify(..) => {}
                 Rider::CloseSession { connection, .. } => self.departed(connection),
             }
         }

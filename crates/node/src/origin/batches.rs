@@ -1,10 +1,10 @@
 #[cfg(feature = "model")]
 mod model;
 
-use std::{collections::VecDeque, time::Instant};
+use std::{collections::VecDeque, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use trellis_queue::{Command, Item, Unseen};
+use trellis_queue::{Command, Item, Unseen, WorkerInfo};
 use trellis_rpc::queue::BatchBuilder;
 use trellis_types::{ConnectionId, OriginId, TubeName, limits};
 
@@ -21,6 +21,8 @@ pub(crate) enum Rider {
     },
     /// A half-closed client waits no longer.
     EndWait(ConnectionId),
+    /// Names the worker of a session.
+    Identify(ConnectionId, Arc<WorkerInfo>),
     /// A session is over; `unseen` is what its client was not told of.
     CloseSession {
         connection: ConnectionId,
@@ -197,6 +199,10 @@ pub(crate) fn own_item(rider: &Rider) -> Item {
                 tube: tube.clone(),
                 set: *set,
             },
+        },
+        Rider::Identify(connection, worker) => Item {
+            connection: *connection,
+            command: Command::Identify(worker.clone()),
         },
         Rider::EndWait(connection) => Item {
             connection: *connection,

@@ -73,7 +73,7 @@ pub(crate) struct Origin {
     phase: Phase,
     sessions: FxHashMap<ConnectionId, Connection>,
     last_connection: u64,
-    outbound: Outbound,
+    pub(crate) outbound: Outbound,
     pub(crate) counters: Counters,
     pub(crate) metrics: NodeMetrics,
     /// Pulls whose session ended before it received its leases. Each is an incident (docs/adr/0015).

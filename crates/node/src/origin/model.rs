@@ -78,6 +78,10 @@ impl ReplySink for Ear {
 struct NoBodies;
 
 impl Bodies for NoBodies {
+    fn archive(&self, _: &Machine) -> Box<dyn trellis_consensus::Archive> {
+        Box::new(std::collections::BTreeMap::new())
+    }
+
     fn owe(&self, _: JobId, _: u32) -> Owed {
         Owed::at_hand(Bytes::new())
     }

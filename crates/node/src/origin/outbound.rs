@@ -14,6 +14,8 @@ pub(crate) struct Outbound {
     pub(crate) batches: Batches,
     pub(crate) tubes: Tubes,
     pub(crate) budget: Arc<Budget>,
+    /// Whether the cluster understands [`Rider::Identify`].
+    pub(crate) identifies_workers: bool,
 }
 
 impl Outbound {
@@ -22,6 +24,7 @@ impl Outbound {
             batches: Batches::default(),
             tubes: Tubes::default(),
             budget,
+            identifies_workers: false,
         }
     }
 

@@ -58,6 +58,8 @@ pub(crate) struct LogView {
     pub(crate) volume: u64,
     /// Whether the disk is below its mark: then the size of the log does not matter.
     pub(crate) short_of_disk: bool,
+    /// Whether message history is being deleted for lack of disk space, or soon will be.
+    pub(crate) limits_history: bool,
     /// About how many bytes of jobs there are.
     pub(crate) jobs: u64,
     /// Whether this node leads and a member that is there needs a snapshot, or will: it is left out. Its disk may have no room for
@@ -122,7 +124,7 @@ impl SnapshotPolicy {
 
     /// Whether to give the room of deleted jobs back now, and so to make the newest snapshot smaller: the
     /// disk is short, and either an eighth of what there was the last time is gone, or that is a while
-    /// ago; or somebody needs the snapshot, and most of it are jobs that are gone. Saying so counts as
+    /// ago; or somebody needs the snapshot or history needs the room, and most of it are jobs that are gone. Saying so counts as
     /// having begun.
     pub(crate) fn should_compact(&mut self, view: &LogView) -> bool {
         let is_worth_it = self.compacted.is_none_or(|(begun, jobs)| {
@@ -132,7 +134,8 @@ impl SnapshotPolicy {
             && self
                 .compacted
                 .is_none_or(|(begun, _)| view.now >= begun + SNAPSHOT_INTERVAL_HURRIED);
-        let due = (view.short_of_disk && is_worth_it) || (view.feeds_laggard && is_waste);
+        let due = (view.short_of_disk && is_worth_it)
+            || ((view.feeds_laggard || view.limits_history) && is_waste);
         if due {
             self.compacted = Some((view.now, view.jobs));
         }

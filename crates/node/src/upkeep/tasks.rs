@@ -23,7 +23,7 @@ use trellis_types::NodeId;
 
 use super::{
     Bounds, DiskSpace, DiskWatch, LogView, Progress, RECLAIM_GRACE, Seen, SnapshotPolicy,
-    StallVerdict, StallWatch, entries_room, grace_room,
+    StallVerdict, StallWatch, archive_limit, entries_room, grace_room,
 };
 use crate::membership::{
     SharedState, Stage,
@@ -97,6 +97,7 @@ async fn look_after_disk(state: Arc<SharedState>, consensus: Consensus) {
         keeper.step_down().await;
         keeper.watch_disks().await;
         keeper.watch_bounds().await;
+        keeper.watch_archive().await;
         keeper.save_and_purge().await;
         keeper.note_members().await;
     }
@@ -367,6 +368,39 @@ impl Keeper {
         }
     }
 
+    /// The leader limits message history to what the voters' disks can spare.
+    async fn watch_archive(&self) {
+        let (kept, current) = self
+            .consensus
+            .with_machine(|machine| machine.archive_bytes());
+        // Without records the cluster may be below feature level 3.
+        if self.leads_since.is_none() || (kept == 0 && current.is_none()) {
+            return;
+        }
+        let disk = |id| {
+            let (seen, age) = self.state.table.get(id)?;
+            (age <= DISK_COUNTS_FOR).then_some(seen.disk)
+        };
+        let voters = self.consensus.membership().all_voters();
+        let disks: Vec<_> = voters.into_iter().filter_map(disk).collect();
+        // One command deletes only so many segments.
+        let unfinished = current.filter(|limit| kept > *limit);
+        let Some(limit) = archive_limit(self.state.disk_mark, &disks, current).or(unfinished)
+        else {
+            return;
+        };
+        if limit < kept {
+            warn!(
+                kept,
+                limit, "deleting the oldest message history for lack of disk space"
+            );
+        }
+        let command = vec![LeaderCommand::Set(Setting::ArchiveBytesMax(limit))];
+        if let Err(error) = changes::propose(&self.state, command).await {
+            warn!(error, "cannot limit message history; will retry");
+        }
+    }
+
     async fn save_and_purge(&mut self) {
         let view = self.view();
         if self.policy.due(&view) {
@@ -435,10 +469,14 @@ impl Keeper {
         let is_one_left_out = !self.disks.refuse() && !self.disks.short().is_empty();
         let own = state.table.get(state.id());
         let volume = own.map_or(0, |(seen, _)| seen.disk.total);
-        let jobs = consensus.with_machine(|machine| {
+        let (jobs, limits_history) = consensus.with_machine(|machine| {
             let server = machine.server();
             let jobs = server.ready + server.reserved + server.delayed + server.buried;
-            server.job_bytes + jobs * JOB_BYTES
+            let (kept, limit) = machine.archive_bytes();
+            (
+                server.job_bytes + jobs * JOB_BYTES + kept,
+                limit.is_some_and(|limit| kept >= limit / 2),
+            )
         });
         LogView {
             now: crate::since(state.started),
@@ -451,6 +489,7 @@ impl Keeper {
             volume,
             short_of_disk: *short,
             jobs,
+            limits_history,
             feeds_laggard: state.leads().is_some() && (needs_snapshot || is_one_left_out),
         }
     }

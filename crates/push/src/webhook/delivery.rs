@@ -171,7 +171,17 @@ impl Sender {
     }
 
     /// Makes one delivery attempt.
-    pub(crate) async fn send(&self, webhook: WebhookRequest) -> DeliveryOutcome {
+    pub(crate) async fn send(&self, webhook: WebhookRequest) -> (DeliveryOutcome, Option<u16>) {
+        let mut status = None;
+        (self.exchange(webhook, &mut status).await, status)
+    }
+
+    /// Sets `received` to the status of the response, if there is one.
+    async fn exchange(
+        &self,
+        webhook: WebhookRequest,
+        received: &mut Option<u16>,
+    ) -> DeliveryOutcome {
         // A literal address never reaches the resolver.
         if let Err(refused) = self.policy.check(webhook.url.as_str()) {
             return DeliveryOutcome::Refused(refused.to_string());
@@ -209,6 +219,7 @@ impl Sender {
         let exchange = async {
             let response = self.route.execute(request, webhook.timeout).await?;
             let (status, headers) = (response.status(), response.headers().clone());
+            *received = Some(status.as_u16());
             // A success must not become a timeout because its body is slow.
             let (body, unread) = match status.is_success() {
                 true => (Vec::new(), Some(response)),
@@ -489,7 +500,8 @@ mod tests {
         let sender = Sender::with_transport(UrlPolicy::default(), transport);
         let outcome = sender
             .send(request_to("https://hooks.example/in?key=1"))
-            .await;
+            .await
+            .0;
         assert!(
             matches!(&outcome, DeliveryOutcome::Failed { error, .. } if error.ends_with("Location: /in/")),
             "{outcome:?}"
@@ -523,7 +535,7 @@ mod tests {
         let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
         let sender = Sender::new(policy, &crate::webhook::system_lookup()).expect("a client");
         for _ in 0..2 {
-            assert_eq!(sender.send(request_to(&url)).await, DeliveryOutcome::Done);
+            assert_eq!(sender.send(request_to(&url)).await.0, DeliveryOutcome::Done);
             // The connection returns to the pool in a task of its own.
             tokio::task::yield_now().await;
         }
@@ -539,7 +551,7 @@ mod tests {
         let here: Lookup = Arc::new(|_| Box::pin(async { Ok(vec![[127, 0, 0, 1].into()]) }));
         let sender = Sender::new(UrlPolicy::default(), &here).expect("a client");
         let webhook = request_to(&format!("https://hooks.example:{port}/"));
-        let outcome = sender.send(webhook).await;
+        let (outcome, _) = sender.send(webhook).await;
         assert!(
             matches!(&outcome, DeliveryOutcome::Refused(why) if why.contains("127.0.0.1")),
             "{outcome:?}"

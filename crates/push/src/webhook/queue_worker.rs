@@ -11,8 +11,8 @@ use tokio::{
 use trellis_api::trace::{TRACEPARENT, is_traceparent};
 use trellis_node::{CommandError, Delivered, Unanswered, Worker, load_body};
 use trellis_queue::{
-    LEVEL_3, Machine,
-    managed::{End, Order, Pull, Settle, Settling},
+    LEVEL_3, Machine, Protocol, WorkerInfo,
+    managed::{End, Order, Pull, Settle, Settling, WebhookResponse},
 };
 use trellis_types::{JobId, Seconds, TubeName, limits};
 
@@ -49,6 +49,8 @@ pub(crate) struct QueueWorker {
     shared: Arc<Shared>,
     pub(crate) breaker: Mutex<CircuitBreaker>,
     pub(crate) endpoint: Endpoint,
+    /// How deliveries to the endpoint appear in lists of workers and in history.
+    identity: Arc<WorkerInfo>,
     /// The latest error since the last success.
     pub(crate) last_error: Mutex<Option<String>>,
     /// The queue's count of finished messages at the latest failure.
@@ -70,7 +72,10 @@ struct DeliveryPermit {
 
 impl QueueWorker {
     pub(crate) fn new(queue: TubeName, endpoint: Endpoint, shared: Arc<Shared>) -> Arc<Self> {
+        let mut host = endpoint.url.host_str().unwrap_or_default().to_owned();
+        host.truncate(host.floor_char_boundary(limits::WORKER_TEXT_BYTES_MAX));
         Arc::new(Self {
+            identity: WorkerInfo::at(Protocol::Webhook, host),
             queue,
             shared,
             breaker: Mutex::default(),
@@ -207,6 +212,7 @@ impl QueueWorker {
             // Below level 3 a trial gets whichever message is next.
             only: trial.filter(|_| self.shared.core.look(Machine::feature_level) >= Some(LEVEL_3)),
             lease: false,
+            worker: Some(self.identity.clone()),
             request: None,
         };
         let mut config_changed = false;
@@ -234,8 +240,13 @@ impl QueueWorker {
         let memory = self.shared.capacity.acquire_bytes(body_bytes, is_reserved);
         let Ok(Some(memory)) = tokio::time::timeout(MEMORY_WAIT, memory).await else {
             // Another node may have room. Pulling again before this one has would only use up attempt numbers.
-            self.settle(&mut worker, lease, release(Duration::ZERO, Order::Own))
-                .await;
+            self.settle(
+                &mut worker,
+                lease,
+                release(Duration::ZERO, Order::Own),
+                None,
+            )
+            .await;
             drop((worker, delivered));
             drop(self.next_permit.lock().take());
             if config_changed {
@@ -250,8 +261,13 @@ impl QueueWorker {
         };
         // This node has applied the pull, and so every change that was acknowledged before the message was sent.
         if config_changed || self.shared.config(&self.queue).as_ref() != Some(config) {
-            self.settle(&mut worker, lease, release(Duration::ZERO, Order::Own))
-                .await;
+            self.settle(
+                &mut worker,
+                lease,
+                release(Duration::ZERO, Order::Own),
+                None,
+            )
+            .await;
             return (!config_changed).then_some(RETRY_DELAY);
         }
         let now = Instant::now();
@@ -299,9 +315,15 @@ impl QueueWorker {
             timeout,
             now: self.shared.core.wall_ms() / 1_000,
         };
-        let (outcome, was_stalled) = detect_stall(self.shared.sender.send(webhook)).await;
+        let ((outcome, status), was_stalled) = detect_stall(self.shared.sender.send(webhook)).await;
         drop(memory);
         self.shared.metrics.delivered(&outcome, started.elapsed());
+        let error = match &outcome {
+            DeliveryOutcome::Failed { error, .. } | DeliveryOutcome::Refused(error) => {
+                error[..error.floor_char_boundary(limits::ERROR_BYTES_MAX)].to_owned()
+            }
+            _ => String::new(),
+        };
         let end = match outcome {
             DeliveryOutcome::Failed { .. } if was_stalled && started.elapsed() >= timeout => {
                 release(Duration::ZERO, Order::Own)
@@ -311,7 +333,16 @@ impl QueueWorker {
                     .await
             }
         };
-        if self.settle(&mut worker, lease, end).await {
+        let response = WebhookResponse {
+            status,
+            // A failure has its own copy.
+            error: if matches!(end, End::Release { .. }) {
+                error
+            } else {
+                String::new()
+            },
+        };
+        if self.settle(&mut worker, lease, end, Some(response)).await {
             let mut idle = self.shared.idle.lock();
             if idle.len() < IDLE_WORKERS_MAX {
                 idle.push(worker);
@@ -415,10 +446,21 @@ impl QueueWorker {
     }
 
     /// Settles a message. Returns false if the result is unknown, in which case the session cannot be reused.
-    async fn settle(&self, worker: &mut Worker, (job, attempt): (JobId, u32), end: End) -> bool {
+    async fn settle(
+        &self,
+        worker: &mut Worker,
+        (job, attempt): (JobId, u32),
+        end: End,
+        response: Option<WebhookResponse>,
+    ) -> bool {
         let settle = Settle {
             tube: self.queue.clone(),
-            items: vec![Settling { job, attempt, end }],
+            items: vec![Settling {
+                job,
+                attempt,
+                end,
+                response,
+            }],
         };
         for _ in 0..SETTLE_ATTEMPTS {
             match worker.settle(settle.clone()).await {

@@ -127,6 +127,10 @@ impl Machine {
             Command::Settle(settle) => told(self.settle(settle, out)),
             Command::Act(act) => told(self.act(act, out)),
             Command::ReplaceDocument(replace) => told(self.replace_document(replace, out)),
+            Command::Identify(worker) => {
+                self.identify(session, worker);
+                return Verdict::Silent;
+            }
             Command::Undecodable => Answer::Undecodable,
         })
     }

@@ -30,7 +30,7 @@ impl Machine {
             ),
             (
                 "the holds differ from the reserved jobs",
-                self.holds == sound.holds,
+                self.holds == sound.holds && self.holders == sound.holders,
             ),
             (
                 "the unseen reservations differ from those of the jobs",
@@ -70,11 +70,16 @@ impl Machine {
                 self.memos == sound.memos && self.documents == sound.documents,
             ),
             (
+                "the history segments differ from their rows",
+                self.segments == sound.segments,
+            ),
+            (
                 "something is left to be done between applies",
                 self.changed_lanes.is_empty()
                     && self.changed_turns.is_empty()
                     && self.freed.is_empty()
-                    && self.pulled == 0,
+                    && self.pulled == 0
+                    && self.report == sound.report,
             ),
             (
                 "a count differs from what it counts",

@@ -7,7 +7,7 @@
 use trellis_types::{GroupId, OriginId, SessionId, Timestamp};
 
 use super::{Machine, managed};
-use crate::{JobState, Key, RoutingTable, Row};
+use crate::{JobState, Key, RoutingTable, Row, WorkerInfo};
 
 impl Machine {
     /// Sums up the whole state but the bodies (their CRCs are in it).
@@ -50,6 +50,7 @@ fn fingerprint(row: &Row) -> u64 {
             hash.added(1, row.fault_sequence);
             hash.added(2, row.health_confirmed.0);
             hash.added(3, row.first_level_3_job);
+            hash.added_option(4, row.archive_bytes_max);
             hash.end()
         }
         Row::Tube(row) => {
@@ -109,6 +110,7 @@ fn fingerprint(row: &Row) -> u64 {
                 hash.word(5);
                 hash.word(u64::from(row.unseen));
             }
+            hash.worker(row.worker.as_deref());
             hash.end()
         }
         Row::Origin(row) => {
@@ -130,6 +132,12 @@ fn fingerprint(row: &Row) -> u64 {
             if let Some(terms) = &row.pull {
                 managed::digest::pull(terms, &mut hash);
             }
+            hash.end()
+        }
+        Row::Worker(row) => {
+            let mut hash = Hash::of_kind(15);
+            hash.session(row.session);
+            hash.worker(Some(&row.worker));
             hash.end()
         }
         Row::Routing(table) => routing(table),
@@ -190,6 +198,24 @@ impl Hash {
         if value != 0 {
             self.word(tag);
             self.word(value);
+        }
+    }
+
+    /// As [`Self::added`], for a field that may be absent.
+    pub(super) fn added_option(&mut self, tag: u64, value: Option<u64>) {
+        if let Some(value) = value {
+            self.word(tag);
+            self.word(value);
+        }
+    }
+
+    /// Added by feature level 3.
+    pub(super) fn worker(&mut self, worker: Option<&WorkerInfo>) {
+        if let Some(worker) = worker {
+            self.added(7, worker.protocol as u64);
+            self.text(&worker.address);
+            self.text(&worker.name);
+            self.text(&worker.token);
         }
     }
 

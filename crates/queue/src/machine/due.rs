@@ -24,6 +24,8 @@ pub(super) struct Due {
     pub(super) refills: BTreeSet<(Timestamp, TubeId)>,
     /// Queues that look at the age of their messages, or are being deleted.
     pub(super) retains: BTreeSet<(Timestamp, TubeId)>,
+    /// Queues whose oldest history segment expires.
+    pub(super) segments: BTreeSet<(Timestamp, TubeId)>,
 }
 
 /// One thing that is due. The order of the variants is the order at one moment: part of the
@@ -37,6 +39,7 @@ enum Kind {
     Timeout(SessionId),
     Refill(TubeId),
     Retain(TubeId),
+    Segment(TubeId),
 }
 
 impl Due {
@@ -64,6 +67,9 @@ impl Due {
             self.retains
                 .first()
                 .map(|(at, id)| (*at, Kind::Retain(*id))),
+            self.segments
+                .first()
+                .map(|(at, id)| (*at, Kind::Segment(*id))),
         ]
         .into_iter()
         .flatten()
@@ -115,6 +121,7 @@ impl Machine {
             Kind::Timeout(session) => self.time_out(session, out),
             Kind::Refill(tube) => self.refill(tube),
             Kind::Retain(tube) => self.retain(tube, out),
+            Kind::Segment(tube) => self.trim_archive(tube),
         }
     }
 }

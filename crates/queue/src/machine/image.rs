@@ -14,7 +14,7 @@ use super::{
     origin::Live,
     tube::Tube,
 };
-use crate::{JobRow, JobState, Key, MetaRow, OriginRow, Row, TubeId, TubeRow, WaitRow};
+use crate::{JobRow, JobState, Key, MetaRow, OriginRow, Row, TubeId, TubeRow, WaitRow, WorkerRow};
 
 /// Why some rows are no image of a machine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,12 @@ impl Machine {
             | Key::Attributes(_)
             | Key::Lane(_)
             | Key::Memo(_)
+            | Key::Segment(_)
             | Key::Document(_) => self.managed_row(key),
+            Key::Worker(session) => {
+                let worker = self.session(session)?.worker.clone()?;
+                Some(Row::Worker(WorkerRow { session, worker }))
+            }
             Key::Routing => self.routing.clone().map(Row::Routing),
         }
     }
@@ -63,18 +68,24 @@ impl Machine {
                 session.wait.as_ref().map(|wait| Row::Wait(wait.row(id)))
             })
         });
+        let sessions = self.waiters(SessionId::default());
+        let workers = sessions.filter_map(|(session, ..)| self.row(Key::Worker(session)));
         std::iter::once(Row::Meta(self.meta.clone()))
             .chain(tubes)
             .chain(origins)
             .chain(jobs)
             .chain(waits)
+            .chain(workers)
             .chain(self.managed_rows())
             .chain(self.routing.clone().map(Row::Routing))
     }
 
     fn job_row(&self, job: &Job) -> Row {
         let unseen = self.unseen.get(&job.id).copied().unwrap_or_default();
-        Row::Job(job.row(self.state_of(job), unseen))
+        Row::Job(JobRow {
+            worker: self.holders.get(&job.id).cloned(),
+            ..job.row(self.state_of(job), unseen)
+        })
     }
 
     /// Builds the machine of which `rows` are the image, in whatever order they come: same
@@ -92,6 +103,7 @@ impl Machine {
             has_meta: false,
             is_empty: true,
             waits: Vec::new(),
+            workers: Vec::new(),
             queues: LoadingQueues::default(),
         };
         for row in rows {
@@ -112,6 +124,7 @@ struct Loading {
     has_meta: bool,
     is_empty: bool,
     waits: Vec<WaitRow>,
+    workers: Vec<WorkerRow>,
     queues: LoadingQueues,
 }
 
@@ -129,6 +142,10 @@ impl Loading {
             // Twice the same session is found when they are put in line.
             Row::Wait(row) => {
                 self.waits.push(row);
+                true
+            }
+            Row::Worker(row) => {
+                self.workers.push(row);
                 true
             }
             Row::Routing(table) => self.machine.routing.replace(table).is_none(),
@@ -152,6 +169,8 @@ impl Loading {
     fn take_job(&mut self, row: &JobRow) -> Result<bool, BadImage> {
         if let Some(hold) = Hold::of(row.state) {
             self.machine.holds.insert(row.id, hold);
+            let holder = row.worker.clone().map(|worker| (row.id, worker));
+            self.machine.holders.extend(holder);
         }
         ensure(row.unseen <= row.reserves, || {
             format!(
@@ -205,6 +224,11 @@ impl Loading {
         self.machine.load_lanes()?;
         self.index_waits()?;
         let mut machine = self.machine;
+        for WorkerRow { session, worker } in self.workers {
+            ensure(machine.set_worker(session, worker), || {
+                format!("{session} has two workers, or its origin no longer exists")
+            })?;
+        }
         machine.check_settled()?;
         machine.sum = machine.full_sum();
         Ok(machine)

@@ -29,6 +29,12 @@ impl Machine {
             Setting::JobBytesMax(max) => self.meta.job_bytes_max = max,
             Setting::TubesMax(max) => self.meta.tubes_max = max,
             Setting::WatchNamesMax(max) => self.meta.watch_names_max = max,
+            Setting::ArchiveBytesMax(max) => {
+                if self.at_level_3() {
+                    self.meta.archive_bytes_max = Some(max);
+                    self.trim_to_budget();
+                }
+            }
             Setting::FeatureLevel(level) => {
                 let was_below = !self.at_level_3();
                 self.meta.raise_level(level);

@@ -6,7 +6,7 @@ use trellis_types::{
 };
 
 use super::{Machine, by_name::ByName, managed::Failure, session::Session};
-use crate::{Event, Key, OriginRow, Outcome, TubeId};
+use crate::{Event, Key, OriginRow, Outcome, TubeId, managed::AttemptOutcome};
 
 /// An open origin: what its node's clients hold, wait for and refer to.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -135,6 +135,7 @@ impl Machine {
             self.unpark(SessionId { origin, connection });
         }
         for job in holds.into_values() {
+            self.record_attempt(job, AttemptOutcome::Interrupted);
             if planted(Bug::NodeLossIsFailure) && self.queue_of(job).is_some() {
                 self.fail(job, Failure::default(), |_| {}, out);
             } else {
@@ -143,6 +144,10 @@ impl Machine {
         }
         for connection in late {
             self.unpark(SessionId { origin, connection });
+        }
+        let left = self.origins.get(&origin).map(|live| live.sessions.keys());
+        for connection in left.into_iter().flatten().copied().collect::<Vec<_>>() {
+            self.forget_worker(SessionId { origin, connection });
         }
         let references = self
             .origins

@@ -1,4 +1,7 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use trellis_types::{
     JobId, SessionId, Timestamp, TubeName,
@@ -7,14 +10,15 @@ use trellis_types::{
 
 use super::{Machine, managed::Abandonment};
 use crate::{
-    Answer, Event, Outcome, Unseen, WaitRow, level,
-    managed::{PullTerms, Told},
+    Answer, Event, Outcome, Unseen, WaitRow, WorkerInfo, level,
+    managed::{AttemptOutcome, PullTerms, Told},
 };
 
-/// A client, as long as it holds or waits; without either there is nothing to remember of it.
+/// A client, as long as it holds, waits or has identified itself.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Session {
     pub(super) wait: Option<Wait>,
+    pub(super) worker: Option<Arc<WorkerInfo>>,
     /// Its holds in order of reservation.
     pub(super) holds: BTreeMap<u64, JobId>,
     /// Its holds by deadline.
@@ -50,7 +54,7 @@ impl Wait {
 
 impl Session {
     pub(super) fn is_idle(&self) -> bool {
-        self.wait.is_none() && self.holds.is_empty()
+        self.wait.is_none() && self.holds.is_empty() && self.worker.is_none()
     }
 }
 
@@ -121,8 +125,10 @@ impl Machine {
             } else if lost && self.queue_of(job).is_some() {
                 self.abandon(job, Abandonment::Disconnected, |_| {}, out);
             } else {
+                self.record_attempt(job, AttemptOutcome::Released);
                 self.make_ready(job, out);
             }
         }
+        self.forget_worker(session);
     }
 }

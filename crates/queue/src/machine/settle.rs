@@ -8,7 +8,7 @@ use super::{
     jobs::Standing,
     managed::{Departure, Failure},
 };
-use crate::{Answer, JobState, Key, Outcome, TubeId};
+use crate::{Answer, JobState, Key, Outcome, TubeId, managed::AttemptOutcome};
 
 impl Machine {
     /// Ends a job. A held one can only be deleted by its holder, any other by anybody.
@@ -30,6 +30,7 @@ impl Machine {
         self.count_delete(tube);
         if self.managed(tube).is_some() {
             self.meter(tube, bytes);
+            self.record_attempt(id, AttemptOutcome::Done);
             self.depart(
                 id,
                 match is_held {
@@ -87,6 +88,7 @@ impl Machine {
                 delay_ms: delay.as_ms(),
                 ..Failure::default()
             };
+            self.record_attempt(id, AttemptOutcome::Failed);
             self.fail(id, failure, change, out);
             return Answer::Released;
         }
@@ -102,6 +104,7 @@ impl Machine {
             return Answer::NotFound;
         }
         if self.queue_of(id).is_some() {
+            self.record_attempt(id, AttemptOutcome::Buried);
             self.forget_dedup(id);
         }
         let sequence = self.take_sequence();

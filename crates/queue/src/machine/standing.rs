@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     JobState, Key, Outcome, TubeId,
-    managed::{Attributes, LaneId},
+    managed::{AttemptOutcome, Attributes, LaneId},
 };
 
 impl Machine {
@@ -62,6 +62,9 @@ impl Machine {
         }
         self.touch(Key::Job(id));
         self.unindex(tube, place, old, delivered);
+        if Hold::of(old).is_some() && Hold::of(state).is_none() {
+            self.forget_holder(id);
+        }
         if let Some(job) = self.jobs.get_mut(id) {
             change(job);
             job.standing = Standing::of(state);
@@ -89,6 +92,7 @@ impl Machine {
         if is_queue {
             self.resize(self.reservation_in(tube), 0);
             self.drop_attributes(id);
+            self.forget_holder(id);
         }
         self.unseen.remove(&id);
         self.counts.job_bytes = self.counts.job_bytes.saturating_sub(bytes);
@@ -143,6 +147,7 @@ impl Machine {
     /// Ends a hold of which no client was told: that reservation counts for nothing but the attempt's
     /// number, which fences.
     pub(super) fn make_ready_unseen(&mut self, id: JobId, out: &mut Outcome) {
+        self.record_attempt(id, AttemptOutcome::Undelivered);
         self.touch(Key::Job(id));
         let unseen = self.unseen.entry(id).or_default();
         *unseen = unseen.saturating_add(1);

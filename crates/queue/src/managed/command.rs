@@ -1,7 +1,10 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
 use super::{DocumentKind, Policy, Reason};
+use crate::WorkerInfo;
 
 /// Makes a tube a queue, or gives a queue another policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,6 +169,8 @@ pub struct Pull {
     pub request: Option<Request>,
     /// Takes this message out of turn, if the queue's limits and its key allow it, and never waits (level 3).
     pub only: Option<JobId>,
+    /// Who pulls. Ignored below level 3.
+    pub worker: Option<Arc<WorkerInfo>>,
 }
 
 /// Says what became of messages. Whoever names the newest attempt is heard.
@@ -186,6 +191,17 @@ pub struct Settling {
     pub attempt: u32,
     /// How it ended.
     pub end: End,
+    /// For history, if the delivery was a webhook.
+    pub response: Option<WebhookResponse>,
+}
+
+/// The result of a webhook request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WebhookResponse {
+    /// The HTTP status, if the receiver responded.
+    pub status: Option<u16>,
+    /// The error of a request that does not count as a failure of the message.
+    pub error: String,
 }
 
 /// How a delivery ended.

@@ -33,6 +33,10 @@ pub struct Policy {
     pub per_key: PerKey,
     /// Whether nothing can be sent.
     pub closed: bool,
+    /// How long finished messages and attempts are kept (level 3).
+    pub history: Option<Seconds>,
+    /// The size limit of that history; `None` is the default (level 3).
+    pub history_bytes: Option<u64>,
 }
 
 /// What becomes of a message that failed too often and has no dead-letter queue to go to.
@@ -77,6 +81,16 @@ impl PerKey {
     }
 }
 
+impl Policy {
+    /// The feature level that these settings require.
+    pub fn level(&self) -> u32 {
+        match self.history.is_some() || self.history_bytes.is_some() {
+            true => crate::LEVEL_3,
+            false => 2,
+        }
+    }
+}
+
 impl Default for Policy {
     /// That of a queue about which nothing was said.
     fn default() -> Self {
@@ -95,6 +109,8 @@ impl Default for Policy {
             rate: None,
             per_key: PerKey::default(),
             closed: false,
+            history: None,
+            history_bytes: None,
         }
     }
 }

@@ -1,11 +1,13 @@
 //! What of managed queues lies in rows. Each is the whole of its thing, so the machine keeps the same
 //! types in memory.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName};
 
 use super::{DedupMode, Policy};
-use crate::TubeId;
+use crate::{TubeId, WorkerInfo};
 
 /// A queue's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +55,8 @@ pub struct Counters {
     pub retain_at: Timestamp,
     /// The order number of the turn that messages without a key share in a fair queue.
     pub unkeyed_turn: u64,
+    /// Message history is complete after this time. 0 if the queue has never kept any.
+    pub history_since: Timestamp,
 }
 
 /// A bucket of tokens, of which each start takes one.
@@ -149,6 +153,16 @@ impl Totals {
             duplicates,
             operations,
         }
+    }
+
+    /// The sum of both.
+    #[must_use]
+    pub fn plus(&self, other: &Self) -> Self {
+        let mut values = self.values();
+        for (value, more) in values.iter_mut().zip(other.values()) {
+            *value = value.saturating_add(more);
+        }
+        Self::of_values(values)
     }
 
     /// What was added since `earlier`.
@@ -400,4 +414,6 @@ pub struct PullTerms {
     pub memo: Option<[u64; 2]>,
     /// Of the request's content; 0 without a memo.
     pub fingerprint: u64,
+    /// Who waits (level 3).
+    pub worker: Option<Arc<WorkerInfo>>,
 }

@@ -1,7 +1,10 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 
 use super::{Death, Phase, Policy, Rate, Refusal, Totals};
+use crate::WorkerInfo;
 
 /// What can be said of a queue, or of a plain tube, at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,6 +105,8 @@ pub struct MessageView {
     pub until: Option<Timestamp>,
     /// Who has it; nobody in particular if it is leased.
     pub holder: Option<SessionId>,
+    /// The worker that has it, if that is known.
+    pub worker: Option<Arc<WorkerInfo>>,
     /// Since when he has it, if that is known.
     pub since: Option<Timestamp>,
     /// Its urgency.
@@ -122,6 +127,13 @@ pub struct MessageView {
     pub death: Option<Death>,
     /// Length of its body.
     pub body_bytes: u32,
+}
+
+impl MessageView {
+    /// Whether it is in this queue, or is one of its dead letters.
+    pub fn belongs_to(&self, queue: &TubeName) -> bool {
+        self.queue == *queue || self.death.as_ref().is_some_and(|it| it.queue == *queue)
+    }
 }
 
 /// The messages of one key.

@@ -42,7 +42,7 @@ fn a_body_goes_out_with_its_put() {
         .iter()
         .filter_map(|change| match change {
             Change::Body { job, body } => Some((*job, body.to_vec())),
-            Change::Row(_) => None,
+            Change::Row(_) | Change::Record(_) => None,
         })
         .collect();
     assert_eq!(bodies, [(JobId(1), vec![]), (JobId(2), b"\r\n\0".to_vec())]);
@@ -68,7 +68,7 @@ fn a_body_does_not_pin_the_entry_that_brought_it() {
     story.batch(vec![(ann, letter)]);
     let kept = story.last.changes.iter().find_map(|change| match change {
         Change::Body { body, .. } => Some(body.clone()),
-        Change::Row(_) => None,
+        Change::Row(_) | Change::Record(_) => None,
     });
     let kept = kept.expect("a put brings a body");
     assert_eq!(kept, said);

@@ -23,6 +23,7 @@ impl Mirror {
                 Change::Body { job, body } => {
                     self.bodies.insert(*job, body.len());
                 }
+                Change::Record(_) => {}
                 Change::Row(key) => match machine.row(*key) {
                     Some(row) => {
                         assert_eq!(row.key(), *key);

@@ -6,7 +6,7 @@ use prost::{
 use trellis_queue::{Command, Item, Unseen};
 use trellis_types::{ConnectionId, JobId, Priority, Seconds, TubeName};
 
-use super::managed;
+use super::{managed, worker};
 use crate::pb;
 
 /// The bytes of one item, as they stand in a batch.
@@ -65,6 +65,7 @@ fn number(command: &Command) -> Option<u32> {
         Command::Settle(_) => 20,
         Command::Act(_) => 21,
         Command::ReplaceDocument(_) => 22,
+        Command::Identify(_) => 23,
         Command::Undecodable => return None,
     })
 }
@@ -153,6 +154,7 @@ fn fields(command: &Command, out: &mut impl Fields) {
         Command::Settle(settle) => out.message(&pb::SettleMessages::from(&**settle)),
         Command::Act(act) => out.message(&pb::ActOnMessages::from(&**act)),
         Command::ReplaceDocument(replace) => out.message(&pb::ReplaceDocument::from(&**replace)),
+        Command::Identify(worker) => out.message(&worker::encode(worker)),
         Command::EndWait | Command::Undecodable => {}
     }
 }
@@ -294,6 +296,7 @@ fn command(command: pb::item::Command) -> Option<Command> {
             },
             lost: close.lost,
         },
+        Wire::Identify(worker) => Command::Identify(worker::decode(worker)?),
         Wire::SetQueue(set) => Command::SetQueue(Box::new(managed::set_queue(set)?)),
         Wire::DropQueue(drop) => Command::DropQueue(Box::new(managed::drop_queue(drop)?)),
         Wire::Send(send) => Command::Send(Box::new(managed::send(send)?)),

@@ -23,6 +23,7 @@ pub fn encode_leader(command: &LeaderCommand) -> Bytes {
                 Setting::JobBytesMax(max) => Value::JobBytesMax(max),
                 Setting::TubesMax(max) => Value::TubesMax(max),
                 Setting::WatchNamesMax(max) => Value::WatchNamesMax(max),
+                Setting::ArchiveBytesMax(max) => Value::ArchiveBytesMax(max),
                 Setting::FeatureLevel(level) => Value::FeatureLevel(level),
             };
             Command::Set(pb::Setting { value: Some(value) })
@@ -65,6 +66,7 @@ pub fn decode_leader(raw: &Bytes) -> Result<LeaderCommand, BadFrame> {
             Value::JobBytesMax(max) => Setting::JobBytesMax(max),
             Value::TubesMax(max) => Setting::TubesMax(max),
             Value::WatchNamesMax(max) => Setting::WatchNamesMax(max),
+            Value::ArchiveBytesMax(max) => Setting::ArchiveBytesMax(max),
             Value::FeatureLevel(level) => Setting::FeatureLevel(level),
         }),
         Command::RetireNode(node) => LeaderCommand::RetireNode(NodeId(node)),

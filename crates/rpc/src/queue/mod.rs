@@ -1,11 +1,13 @@
 //! Between [`trellis_queue`] and protobuf: batches, the leader's commands, rows.
 
+pub mod archive;
 mod batch;
 mod item;
 mod leader;
 mod managed;
 mod routing;
 mod row;
+mod worker;
 
 pub use batch::{BadFrame, BatchBuilder, Checked, check_batch, decode_batch, encode_batch};
 pub use item::encode_item;

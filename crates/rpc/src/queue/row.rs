@@ -1,17 +1,19 @@
 use bytes::Bytes;
 use prost::Message;
-use trellis_queue::{JobRow, JobState, MetaRow, OriginRow, Row, TubeId, TubeRow, WaitRow};
+use trellis_queue::{
+    JobRow, JobState, MetaRow, OriginRow, Row, TubeId, TubeRow, WaitRow, WorkerRow,
+};
 use trellis_types::{
     ConnectionId, JobId, NodeId, OriginId, Priority, Run, Seconds, SessionId, Timestamp, TubeName,
 };
 
-use super::{managed, routing_table};
+use super::{archive, managed, routing_table, worker};
 use crate::pb::{self, job_row::State, row::Row as Wire};
 
 /// Why some bytes are no row.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid row: {0}")]
-pub struct BadRow(String);
+pub struct BadRow(pub(super) String);
 
 /// The bytes of one row of the machine's image.
 pub fn encode_row(row: &Row) -> Vec<u8> {
@@ -51,6 +53,11 @@ fn wire(row: &Row) -> pb::Row {
         Row::Lane(row) => Wire::Lane((&**row).into()),
         Row::Memo(row) => Wire::Memo((&**row).into()),
         Row::Document(row) => Wire::Document((&**row).into()),
+        Row::Segment(row) => Wire::Segment((&**row).into()),
+        Row::Worker(row) => Wire::Worker(pb::WorkerRow {
+            session: Some(row.session.into()),
+            worker: Some(worker::encode(&row.worker)),
+        }),
         Row::Routing(table) => Wire::Routing((&**table).into()),
     };
     pb::Row { row: Some(row) }
@@ -81,6 +88,7 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, BadRow> {
             fault_sequence: row.fault_sequence,
             health_confirmed: Timestamp(row.health_confirmed),
             first_level_3_job: row.first_level_3_job,
+            archive_bytes_max: row.archive_bytes_max,
         }),
         Wire::Tube(row) => Row::Tube(TubeRow {
             id: TubeId(row.id),
@@ -118,6 +126,11 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, BadRow> {
         Wire::Lane(row) => Row::Lane(Box::new(managed::lane_row(row))),
         Wire::Memo(row) => Row::Memo(Box::new(managed::memo_row(&row))),
         Wire::Document(row) => Row::Document(Box::new(known(managed::document_row(row))?)),
+        Wire::Segment(row) => Row::Segment(Box::new(archive::segment_row(&row))),
+        Wire::Worker(row) => Row::Worker(WorkerRow {
+            session: session(row.session)?,
+            worker: known(row.worker.and_then(worker::decode))?,
+        }),
         Wire::Routing(table) => Row::Routing(Box::new(known(routing_table(table))?)),
     })
 }
@@ -139,6 +152,7 @@ fn meta(row: &MetaRow) -> pb::MetaRow {
         retired: row.retired.iter().map(|node| node.0).collect(),
         fault_sequence: row.fault_sequence,
         health_confirmed: row.health_confirmed.0,
+        archive_bytes_max: row.archive_bytes_max,
         first_level_3_job: row.first_level_3_job,
     }
 }
@@ -196,6 +210,7 @@ fn job(row: &JobRow) -> pb::JobRow {
         body_bytes: row.body_bytes,
         body_crc: row.body_crc,
         unseen: row.unseen,
+        worker: row.worker.as_deref().map(worker::encode),
     }
 }
 
@@ -233,6 +248,7 @@ fn decode_job(row: pb::JobRow) -> Result<JobRow, BadRow> {
         body_bytes: row.body_bytes,
         body_crc: row.body_crc,
         unseen: row.unseen,
+        worker: row.worker.and_then(worker::decode),
     })
 }
 
@@ -305,6 +321,10 @@ mod tests {
             kicks: 12,
             body_bytes: 13,
             body_crc: 14,
+            worker: Some(trellis_queue::WorkerInfo::at(
+                trellis_queue::Protocol::Http,
+                "10.0.0.1".to_owned(),
+            )),
         })
     }
 
@@ -329,6 +349,7 @@ mod tests {
                 retired: vec![NodeId(12), NodeId(u64::MAX)],
                 fault_sequence: 0,
                 first_level_3_job: 0,
+                archive_bytes_max: Some(0),
                 health_confirmed: Timestamp(0),
             }),
             Row::Tube(TubeRow {

@@ -9,10 +9,11 @@ use std::{
 
 use http::HeaderMap;
 use tokio::time::Instant;
-use trellis_api::{Code, Problem, tokens::Access};
+use trellis_api::{Code, Problem, tokens::Access, workers::WORKER_NAME};
 use trellis_node::PassedCaller;
+use trellis_queue::{Protocol, WorkerInfo};
 use trellis_tls::RateLimitedLog;
-use trellis_types::AllowList;
+use trellis_types::{AllowList, limits};
 
 use super::{
     permissions::{Permission, Permissions},
@@ -60,6 +61,8 @@ pub struct Caller {
     may_wait: bool,
     /// The ID of its token, [`ANONYMOUS`], or empty if an older group forwarded the request.
     identity: String,
+    /// The name that it gave itself as a worker, if any.
+    worker_name: String,
     authenticated: Instant,
     token: Result<Arc<Entry>, TokenError>,
 }
@@ -119,6 +122,10 @@ impl AccessControl {
             is_forwarded: false,
             may_wait: true,
             identity: token_id(headers).unwrap_or(ANONYMOUS).to_owned(),
+            worker_name: headers
+                .get(WORKER_NAME)
+                .map(|name| worker_text(&String::from_utf8_lossy(name.as_bytes())))
+                .unwrap_or_default(),
             authenticated: Instant::now(),
             token,
         }
@@ -272,6 +279,7 @@ impl Caller {
             rights,
             address: self.address.to_string(),
             identity: self.identity.clone(),
+            worker: self.worker_name.clone(),
         }
     }
 
@@ -285,6 +293,7 @@ impl Caller {
             is_forwarded: false,
             may_wait: true,
             identity: ANONYMOUS.to_owned(),
+            worker_name: String::new(),
             authenticated: Instant::now(),
             token: Ok(Arc::new(entry)),
         }
@@ -305,6 +314,7 @@ impl Caller {
             is_forwarded: true,
             may_wait: true,
             identity: caller.identity,
+            worker_name: worker_text(&caller.worker),
             authenticated: Instant::now(),
             token: Ok(Arc::new(Entry::verified(caller.name, rights))),
         })
@@ -315,10 +325,28 @@ impl Caller {
         self.token.as_ref().map_or("-", |token| &token.name)
     }
 
+    /// How it appears in lists of workers and in history.
+    pub fn as_worker(&self, protocol: Protocol) -> Arc<WorkerInfo> {
+        let token = Some(self.name()).filter(|name| *name != ANONYMOUS);
+        Arc::new(WorkerInfo {
+            protocol,
+            address: self.address.to_string(),
+            name: self.worker_name.clone(),
+            token: token.map(worker_text).unwrap_or_default(),
+        })
+    }
+
     /// The client's address.
     pub fn address(&self) -> IpAddr {
         self.address
     }
+}
+
+/// A pull is never refused for its worker's name, so the name is cleaned and truncated instead.
+fn worker_text(text: &str) -> String {
+    let mut text = text.replace(char::is_control, "");
+    text.truncate(text.floor_char_boundary(limits::WORKER_TEXT_BYTES_MAX));
+    text
 }
 
 /// The ID of a request's token.

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Lists omit longer bodies.
-const SHORT_BODY_BYTES_MAX: u32 = 4 * 1_024;
+pub(crate) const SHORT_BODY_BYTES_MAX: u32 = 4 * 1_024;
 
 pub(crate) async fn list(
     cx: &Context<'_>,
@@ -136,13 +136,10 @@ pub(crate) async fn show(
     let name = queue.clone();
     let result = cx.local.read_linearizable(move |replica| {
         let queue = replica.machine.queue(&name, replica.now)?;
-        let message = replica.machine.message(job).filter(|message| {
-            let died_here = message
-                .death
-                .as_ref()
-                .is_some_and(|death| death.queue == name);
-            message.queue == name || died_here
-        });
+        let message = replica
+            .machine
+            .message(job)
+            .filter(|message| message.belongs_to(&name));
         let body = message.as_ref().map(|message| replica.body(message));
         let max_retries = queue.managed.and_then(|managed| managed.policy.max_retries);
         Some((message.zip(body), max_retries, replica.now))

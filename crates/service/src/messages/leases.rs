@@ -58,7 +58,12 @@ pub(crate) async fn settle(
 ) -> Result<Vec<Settled>, Problem> {
     let items = outcomes
         .into_iter()
-        .map(|(LeaseId { job, attempt }, end)| Settling { job, attempt, end })
+        .map(|(LeaseId { job, attempt }, end)| Settling {
+            job,
+            attempt,
+            end,
+            response: None,
+        })
         .collect();
     local
         .execute(Settle {

@@ -5,7 +5,7 @@ use trellis_api::{
 };
 use trellis_node::Delivered;
 use trellis_push::Kind;
-use trellis_queue::managed;
+use trellis_queue::{Protocol, managed};
 use trellis_types::{Seconds, TubeName, limits};
 
 use super::{
@@ -48,6 +48,7 @@ pub(crate) async fn pull(
         wait: Some(Seconds(wait)),
         lease: true,
         only: None,
+        worker: Some(cx.caller.as_worker(Protocol::Http)),
         request: request_id(cx, "pull", content.as_bytes())?,
     };
     let _waiting = (wait > 0)

@@ -45,6 +45,7 @@ pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, now: Timesta
                 connection: holder.connection.0,
             }),
         held_since: view.since.map(|since| calendar.text(since)),
+        worker: view.worker.as_deref().map(Into::into),
         ..Message::default()
     }
 }
@@ -56,6 +57,7 @@ pub(crate) fn delivery(view: &MessageView, max_retries: Option<u32>, now: Timest
         state: None,
         held_by: None,
         held_since: None,
+        worker: None,
         ..message(view, max_retries, now)
     }
 }

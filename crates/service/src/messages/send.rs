@@ -176,7 +176,7 @@ fn parse_dedup(dedup: Dedup) -> Result<managed::Dedup, Problem> {
 }
 
 /// The whole request fails if every message was refused.
-pub(super) fn respond(
+pub(crate) fn respond(
     local: &LocalQueues,
     queue: &TubeName,
     sent: &[Sent],

@@ -8,7 +8,10 @@ use trellis_push::{Notes, Secret};
 use trellis_queue::managed::{Policy, SetQueue};
 use trellis_types::Seconds;
 
-use super::{consumer, settings::check_dead_letter_queue};
+use super::{
+    consumer,
+    settings::{check_dead_letter_queue, check_level},
+};
 use crate::context::Context;
 
 /// A retention typed in the wrong unit also discards the messages that are not quite old enough yet.
@@ -29,6 +32,7 @@ pub(crate) async fn preview(
     let before = before.unwrap_or_default();
     let policy = change.settings.apply(&before)?;
     check_dead_letter_queue(cx.local, cx.caller, &name, managed.as_ref(), &policy)?;
+    check_level(cx.local, &policy)?;
     let mut set = SetQueue {
         tube: name.clone(),
         version: None,

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use trellis_api::{Code, Precondition, Problem, Request, fields::within, queues::Queue, routes};
 use trellis_push::{Kind, Notes};
-use trellis_queue::managed::{ManagedView, Policy, QueueView, Refusal, SetQueue};
+use trellis_queue::{
+    LEVEL_3,
+    managed::{ManagedView, Policy, QueueView, Refusal, SetQueue},
+};
 use trellis_types::{Seconds, Timestamp, TubeName};
 
 use super::render;
@@ -100,6 +103,17 @@ pub(super) fn check_dead_letter_queue(
     Ok(())
 }
 
+/// Raising the feature level ends the possibility of a rollback, so no setting does that as a side effect.
+pub(super) fn check_level(local: &LocalQueues, policy: &Policy) -> Result<(), Problem> {
+    if policy.level() < LEVEL_3 || local.at_level_3() {
+        return Ok(());
+    }
+    let detail = format!(
+        "message history requires feature level {LEVEL_3}: upgrade all nodes and run `trellis upgrade finish`"
+    );
+    Err(Problem::new(Code::UpgradeUnfinished, detail))
+}
+
 async fn change(
     local: &LocalQueues,
     caller: &Caller,
@@ -112,6 +126,7 @@ async fn change(
         precondition.check(version)?;
         let policy = modify(managed)?;
         check_dead_letter_queue(local, caller, name, managed, &policy)?;
+        check_level(local, &policy)?;
         let notes = managed.map(|managed| managed.notes.clone());
         Ok((policy, notes.unwrap_or_default()))
     });

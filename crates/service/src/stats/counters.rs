@@ -4,8 +4,9 @@ use trellis_api::{
     Problem, Request,
     fields::within,
     routes,
-    stats::{Key, Keys, Range, Rates, Series, Stats, Step},
+    stats::{Key, Keys, Percentiles, Range, Rates, Series, Stats, Step},
 };
+use trellis_node::Histogram;
 use trellis_queue::managed::{History, Span, Totals};
 use trellis_types::{Timestamp, TubeName};
 
@@ -61,16 +62,20 @@ pub(crate) async fn stats(
     let result = cx.local.read_linearizable(move |replica| {
         let view = replica.machine.queue(&queue, replica.now)?;
         let recent = history(replica, &queue, Span::Minute, RECENT);
-        Some((view, recent, replica.now))
+        Some((view, replica.machine.tube_id(&queue)?, recent, replica.now))
     });
-    let (view, recent, now) = result
+    let (view, tube, recent, now) = result
         .await?
         .ok_or_else(|| Problem::no_queue(name.as_str()))?;
     let sum = |of: fn(&Totals) -> u64| {
         let sum: u64 = recent.iter().flatten().map(|(_, totals)| of(totals)).sum();
         sum as f64 / RECENT as f64
     };
+    let core = cx.local.node()?.core();
+    let times = core.queue_metrics(|metrics| metrics.recent(tube, now));
     Ok(Stats {
+        wait: percentiles(&times.wait),
+        run: percentiles(&times.run),
         backlog: view.ready + view.delayed + view.in_flight + view.buried,
         totals: view.managed.as_ref().map(|managed| managed.totals.into()),
         per_minute: recent.is_some().then(|| Rates {
@@ -81,6 +86,14 @@ pub(crate) async fn stats(
             died: sum(|totals| totals.died),
         }),
         queue: render::queue(cx.local, cx.caller, &view, now),
+    })
+}
+
+fn percentiles(times: &Histogram) -> Option<Percentiles> {
+    Some(Percentiles {
+        count: times.count(),
+        p50_ms: times.percentile_ms(50)?,
+        p95_ms: times.percentile_ms(95)?,
     })
 }
 

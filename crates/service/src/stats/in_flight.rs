@@ -20,9 +20,9 @@ use crate::{
 
 const LIMIT_MAX: usize = 100;
 /// Limits how long one read blocks `apply`.
-const EXAMINED_PER_READ: usize = 10_000;
+pub(super) const EXAMINED_PER_READ: usize = 10_000;
 /// The most messages that one request examines.
-const EXAMINED_MAX: usize = 100_000;
+pub(super) const EXAMINED_MAX: usize = 100_000;
 
 pub(crate) async fn list(
     cx: &Context<'_>,

@@ -5,3 +5,4 @@ pub(crate) mod counters;
 pub(crate) mod health;
 pub(crate) mod in_flight;
 pub(crate) mod usage;
+pub(crate) mod workers;

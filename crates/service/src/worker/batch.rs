@@ -8,7 +8,10 @@ use tokio::{
 };
 use trellis_api::{Problem, messages::Encoding};
 use trellis_node::{CommandError, Delivered, PullOutcome, Unanswered, Worker};
-use trellis_queue::managed::{End, Pull};
+use trellis_queue::{
+    WorkerInfo,
+    managed::{End, Pull},
+};
 use trellis_types::{Seconds, TubeName};
 
 use crate::{
@@ -32,6 +35,7 @@ pub(super) struct Subscription {
     pub(super) size: u32,
     pub(super) fill_time: Duration,
     pub(super) encoding: Encoding,
+    pub(super) identity: Arc<WorkerInfo>,
     pub(super) _slot: Arc<Permit>,
 }
 
@@ -61,6 +65,7 @@ impl Subscription {
             lease: false,
             request: None,
             only: None,
+            worker: Some(self.identity.clone()),
         }
     }
 }

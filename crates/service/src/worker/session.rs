@@ -234,6 +234,7 @@ impl Session {
             size,
             fill_time: Duration::from_millis(fill_time.into()),
             encoding: frame.encoding.unwrap_or_default(),
+            identity: caller.as_worker(trellis_queue::Protocol::WebSocket),
             _slot: Arc::new(self.local.reserve_wait(&caller)?),
         };
         let worker = self.local.worker(&subscription.pull(size, None)).await?;

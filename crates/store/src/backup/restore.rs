@@ -149,7 +149,7 @@ fn unpack<R: Read>(
 
     let mut state =
         NewState::begin(dir, position, membership, options).map_err(BadBackup::Write)?;
-    let machine = load(reader, |row, record| state.take(row, record), after)?;
+    let mut machine = load(reader, |row, record| state.take(row, record), after)?;
     let identity = StoredIdentity {
         node: id,
         name: node.name.clone(),
@@ -161,7 +161,7 @@ fn unpack<R: Read>(
         succeeds: cluster_of(&head),
     };
     let mut end = || {
-        state.finish(&machine)?;
+        state.finish(&mut machine)?;
         let log = Segments::open(&dir.join("log"), &options.log)?;
         let mut steps = vec![identity.to_step()];
         steps.extend(behind(position, id));
@@ -257,7 +257,16 @@ impl NewState {
     }
 
     /// All rows are there; `machine` is what they are. Durable when it returns.
-    fn finish(&mut self, machine: &Machine) -> io::Result<()> {
+    fn finish(&mut self, machine: &mut Machine) -> io::Result<()> {
+        self.write()?;
+        for key in machine.discard_history() {
+            let text = &mut self.window.text;
+            let begin = text.len();
+            let row = machine.row(key).map(|row| append_row(&row, text));
+            self.window
+                .rows
+                .push((key, row.map(|()| begin..text.len())));
+        }
         let before = self.counters.clone();
         let mut after = before.clone();
         // At an older level the first entry would count every delivery in the backup as timed out.
@@ -274,7 +283,6 @@ impl NewState {
         self.window.digest = others.wrapping_add(alone(after.clone())?);
 
         let window = &mut self.window;
-        window.rows.retain(|(key, _)| *key != Key::Meta);
         let begin = window.text.len();
         append_row(&Row::Meta(after), &mut window.text);
         window

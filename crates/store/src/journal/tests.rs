@@ -195,7 +195,7 @@ fn value_of(dir: &Path) -> usize {
     let db = open_families(dir);
     let values = FAMILIES.map(|name| {
         let family = db.cf_handle(name).unwrap();
-        let value = db.get_cf(family, "value").unwrap().unwrap();
+        let value = db.get_cf(&family, "value").unwrap().unwrap();
         String::from_utf8(value).unwrap().parse::<usize>().unwrap()
     });
     assert_eq!(values, [values[0]; 6], "of one moment");

@@ -6,9 +6,11 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::gauge::Gauge;
-use trellis_consensus::{Bodies, KeptBody, Owed};
+use trellis_consensus::{Archive, Bodies, KeptBody, Owed};
+use trellis_queue::Machine;
 use trellis_types::JobId;
 
+use super::archive::StoredArchive;
 use super::generation::Generation;
 use super::shared::{Shared, is_replacing};
 
@@ -120,6 +122,24 @@ pub(super) struct MirrorBodies {
 }
 
 impl Bodies for MirrorBodies {
+    fn archive(&self, machine: &Machine) -> Box<dyn Archive> {
+        let mut front = self.shared.front.lock();
+        // An idle cluster would never close this window.
+        if front.has_records() {
+            self.shared.close(&mut front, machine, &[]);
+        }
+        drop(front);
+        let line = self.shared.line.lock();
+        let last = line.windows.iter().rfind(|(_, it)| !it.records.is_empty());
+        let pending = last.map(|(_, window)| (window.applied.index, line.epoch));
+        drop(line);
+        Box::new(StoredArchive {
+            shared: self.shared.clone(),
+            generation: self.shared.generation(),
+            pending,
+        })
+    }
+
     fn owe(&self, job: JobId, bytes: u32) -> Owed {
         if bytes == 0 {
             return Owed::at_hand(Bytes::new());

@@ -20,6 +20,9 @@ pub(super) const WAITS: &str = "waits";
 /// queues: a new one could not be opened by such a node, which gets a snapshot while a cluster is upgraded.
 pub(super) const QUEUES: &str = "default";
 
+/// Message history. It exists only once a record has been written, and is not among [`FAMILIES`].
+pub(super) const ARCHIVE: &str = "archive";
+
 pub(super) const FAMILIES: [&str; 7] = [META, TUBES, JOBS, BODIES, ORIGINS, WAITS, QUEUES];
 
 /// Families whose rows are all the machine is made of, beside the one in `META`.
@@ -40,7 +43,7 @@ pub(super) const ORPHAN: &[u8] = b"orphan/";
 /// The bytes under which a row lies.
 pub(super) enum Name {
     Of(&'static [u8]),
-    Numbers { bytes: [u8; 24], len: usize },
+    Numbers { bytes: [u8; 32], len: usize },
 }
 
 impl Name {
@@ -48,15 +51,15 @@ impl Name {
         Self::Of(name)
     }
 
-    /// Up to three numbers, so that their order is that of the keys.
+    /// Up to four numbers, so that their order is that of the keys.
     pub(super) fn numbers(numbers: &[u64]) -> Self {
-        let mut bytes = [0; 24];
+        let mut bytes = [0; 32];
         for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
             place.copy_from_slice(&number.to_be_bytes());
         }
         Self::Numbers {
             bytes,
-            len: 8 * numbers.len().min(3),
+            len: 8 * numbers.len().min(4),
         }
     }
 }
@@ -98,6 +101,12 @@ pub(super) fn place_of(key: Key) -> (&'static str, Name) {
         Key::Memo([first, second]) => (QUEUES, Name::numbers(&[6, first, second])),
         Key::Document(document) => (QUEUES, Name::numbers(&[7, document.0])),
         Key::Routing => (QUEUES, Name::numbers(&[8])),
+        Key::Segment(number) => (QUEUES, Name::numbers(&[9, number])),
+        Key::Worker(session) => {
+            let origin = session.origin;
+            let name = [10, origin.node.0, origin.run.0, session.connection.0];
+            (QUEUES, Name::numbers(&name))
+        }
     }
 }
 
@@ -135,6 +144,22 @@ pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescript
         ColumnFamilyDescriptor::new(name, family)
     };
     FAMILIES.into_iter().map(family).collect()
+}
+
+/// History is written once and rarely read. Large blocks and no filters keep its indexes, which stay in memory, small.
+pub(super) fn archive_options(options: &StateOptions) -> Options {
+    let mut table = BlockBasedOptions::default();
+    table.disable_cache();
+    table.set_block_size(32 * 1024);
+    let mut family = Options::default();
+    family.set_block_based_table_factory(&table);
+    family.set_compression_type(DBCompressionType::Lz4);
+    family.set_max_write_buffer_number(4);
+    family.set_write_buffer_size(options.memtable_bytes / 16);
+    family.set_target_file_size_base(options.table_bytes / 2);
+    family.set_max_bytes_for_level_base(options.level_bytes / 4);
+    family.set_max_compaction_bytes(options.level_bytes);
+    family
 }
 
 /// Appends the row of `key` to `text`, as it lies on disk; where it is there. `None` if there is no

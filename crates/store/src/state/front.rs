@@ -8,6 +8,7 @@ use trellis_consensus::{Membership, Position};
 use trellis_queue::{Change, Key, Machine, Row};
 use trellis_types::{JobId, SessionId};
 
+use super::archive::PendingRecord;
 use super::families::encode;
 use super::window::Window;
 
@@ -40,6 +41,7 @@ pub(super) struct Front {
     /// Jobs that are gone, with a note on disk that their body is still there.
     orphans: BTreeSet<JobId>,
     known: Known,
+    records: Vec<PendingRecord>,
 }
 
 /// What the disk has, or will have once the closed windows are written: the rest need not be
@@ -50,7 +52,7 @@ pub(super) struct Known {
     pub(super) next_tube: u64,
     /// And what is special about jobs below this one.
     pub(super) next_job: u64,
-    /// And lanes below this number.
+    /// And lanes and segments below this number.
     pub(super) next_sequence: u64,
     /// Parked reserves that are there.
     pub(super) waits: BTreeSet<SessionId>,
@@ -94,12 +96,13 @@ impl Front {
         }
     }
 
-    /// After an entry: `changes` have happened.
+    /// After an entry: `changes` have happened. Takes the records out of them. `cached` finds bodies of written windows.
     pub(super) fn record(
         &mut self,
         applied: Position,
         membership: Option<&Membership>,
         changes: &mut Vec<Change>,
+        cached: impl Fn(JobId) -> Option<Bytes>,
         now: Instant,
     ) {
         self.held.clear();
@@ -108,7 +111,7 @@ impl Front {
             self.membership = membership.clone();
             self.began.get_or_insert(now);
         }
-        for change in changes {
+        for change in changes.iter_mut() {
             match change {
                 Change::Body { job, body } => {
                     self.bytes += body.len();
@@ -124,6 +127,18 @@ impl Front {
                 Change::Row(key) => {
                     self.rows.insert(*key);
                 }
+                Change::Record(_) => {}
+            }
+        }
+        for change in changes.extract_if(.., |change| matches!(change, Change::Record(_))) {
+            if let Change::Record(filed) = change {
+                let job = filed.record.job;
+                let mut record = PendingRecord { filed, body: None };
+                if record.body_bytes() > 0 {
+                    record.body = self.body(job).or_else(|| cached(job));
+                }
+                self.bytes += record.bytes();
+                self.records.push(record);
             }
         }
         if !(self.jobs.is_empty() && self.rows.is_empty()) {
@@ -153,6 +168,10 @@ impl Front {
     /// About how many bytes the next window will be.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.text.len() + (self.jobs.len() + self.rows.len()) * ROW_BYTES
+    }
+
+    pub(super) fn has_records(&self) -> bool {
+        !self.records.is_empty()
     }
 
     /// Since when there is something to write; `None` if there is nothing.
@@ -219,6 +238,7 @@ impl Front {
             dropped: Vec::new(),
             orphaned: Vec::new(),
             settled: Vec::new(),
+            records: std::mem::take(&mut self.records),
             bytes: 0,
         };
         self.orphans.retain(|job| {
@@ -229,12 +249,19 @@ impl Front {
             }
             owed
         });
+        let mut trimmed = BTreeSet::new();
         for key in std::mem::take(&mut self.rows) {
             let row = encode(machine, key, &mut window.text);
+            if let (Key::Segment(number), None) = (key, &row) {
+                trimmed.insert(number);
+            }
             if self.known.changes(key, row.is_some()) {
                 window.rows.push((key, row));
             }
         }
+        window
+            .records
+            .retain(|record| !trimmed.contains(&record.filed.segment));
         if let Some(Row::Meta(meta)) = machine.row(Key::Meta) {
             self.known.next_tube = meta.next_tube;
             self.known.next_job = meta.next_job;
@@ -275,7 +302,8 @@ impl Front {
         }
         window.bodies.sort_unstable_by_key(|(job, _)| *job);
         let bodies: usize = window.bodies.iter().map(|(_, body)| body.len()).sum();
-        window.bytes = window.text.len() + bodies + window.rows() * 32;
+        let records: usize = window.records.iter().map(PendingRecord::bytes).sum();
+        window.bytes = window.text.len() + bodies + records + window.rows() * 32;
         self.closed = Some(applied);
         self.began = None;
         self.bytes = 0;
@@ -295,7 +323,9 @@ impl Known {
             Key::Wait(session) => self.waits.remove(&session),
             Key::Attributes(job) => is_there || job.0 < self.next_job,
             Key::Lane(lane) => is_there || lane.0 < self.next_sequence,
+            Key::Segment(number) => is_there || number < self.next_sequence,
             Key::Meta
+            | Key::Worker(_)
             | Key::Origin(_)
             | Key::Job(_)
             | Key::Queue(_)

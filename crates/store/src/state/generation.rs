@@ -1,14 +1,18 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{DB, FlushOptions, IteratorMode, WriteBatch, WriteOptions};
+use rocksdb::{
+    BoundColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, IteratorMode, Options, WriteBatch,
+    WriteOptions,
+};
 use trellis_consensus::{Loaded, Membership, Position};
-use trellis_queue::Row;
+use trellis_queue::{Key, Row};
 use trellis_rpc::queue::decode_row;
 use trellis_types::{
     JobId,
@@ -17,8 +21,8 @@ use trellis_types::{
 
 use super::body_files::BodyFiles;
 use super::families::{
-    APPLIED, BODIES, DIGEST, FAMILIES, MACHINE, MEMBERSHIP, META, ORPHAN, WAITS, family_options,
-    orphan, place_of,
+    APPLIED, ARCHIVE, BODIES, DIGEST, FAMILIES, MACHINE, MEMBERSHIP, META, ORPHAN, WAITS,
+    archive_options, family_options, orphan, place_of,
 };
 use super::front::Known;
 use super::loading::{load_of, position_of};
@@ -37,7 +41,8 @@ const OPEN_FILES: i32 = 384;
 /// One RocksDB instance with a state in it. Installing a snapshot makes a new one; the old one's
 /// files go when the last reader has let go of it.
 pub(crate) struct Generation {
-    db: DB,
+    pub(super) db: DB,
+    pub(super) archive_options: Options,
     troubles: Troubles,
     number: u64,
     /// The share of files with bodies that compactions rewrite, as RocksDB was told.
@@ -84,10 +89,21 @@ impl Generation {
         // The write-ahead log is off, so a flush of one family alone would leave a state that
         // never was.
         instance.set_atomic_flush(true);
-        let families = family_options(options);
+        let mut families = family_options(options);
+        let archive_options = archive_options(options);
+        if is_there {
+            let names = DB::list_cf(&instance, path).map_err(rocks::open_error)?;
+            if names.iter().any(|name| name == ARCHIVE) {
+                families.push(ColumnFamilyDescriptor::new(
+                    ARCHIVE,
+                    archive_options.clone(),
+                ));
+            }
+        }
         let db = DB::open_cf_descriptors(&instance, path, families).map_err(rocks::open_error)?;
         let generation = Self {
             db,
+            archive_options,
             troubles,
             number,
             rewritten: Mutex::new("0".to_owned()),
@@ -121,7 +137,7 @@ impl Generation {
     /// As [`Generation::load`].
     pub(super) fn known(&self) -> io::Result<Known> {
         let mut known = Known::default();
-        let meta = rocks::family(&self.db, META)?;
+        let meta = &rocks::family(&self.db, META)?;
         if let Some(row) = self.db.get_cf(meta, MACHINE).map_err(rocks::io_error)?
             && let Row::Meta(row) = decode_row(&row).map_err(codec::invalid)?
         {
@@ -129,7 +145,7 @@ impl Generation {
             known.next_job = row.next_job;
             known.next_sequence = row.next_sequence;
         }
-        let waits = rocks::family(&self.db, WAITS)?;
+        let waits = &rocks::family(&self.db, WAITS)?;
         for item in self.db.iterator_cf(waits, IteratorMode::Start) {
             let (_, row) = item.map_err(rocks::io_error)?;
             if let Row::Wait(row) = decode_row(&row).map_err(codec::invalid)? {
@@ -154,23 +170,27 @@ impl Generation {
     ///
     /// What the disk said.
     pub(crate) fn write(&self, window: &Window) -> io::Result<()> {
-        let meta = rocks::family(&self.db, META)?;
-        let bodies = rocks::family(&self.db, BODIES)?;
+        self.write_records(&window.records)?;
+        let meta = &rocks::family(&self.db, META)?;
+        let bodies = &rocks::family(&self.db, BODIES)?;
         let mut batch = WriteBatch::with_capacity_bytes(window.bytes);
         // In the order of the keys the disk finds one beside the other.
         let mut rows: Vec<_> = window.rows.iter().collect();
         rows.sort_unstable_by_key(|(key, _)| *key);
         // Looked up once for the rows of one family, which stand together.
-        let mut family = (META, meta);
+        let mut family = (META, meta.clone());
         for (key, row) in rows {
             let (its, name) = place_of(*key);
             if family.0 != its {
                 family = (its, rocks::family(&self.db, its)?);
             }
-            let family = family.1;
+            let family = &family.1;
             match row {
                 Some(row) => batch.put_cf(family, name, &window.text[row.clone()]),
                 None => batch.delete_cf(family, name),
+            }
+            if let (Key::Segment(number), None) = (key, row) {
+                self.delete_segment(*number, &mut batch);
             }
         }
         for (job, body) in &window.bodies {
@@ -209,22 +229,24 @@ impl Generation {
     ///
     /// What the disk said, now or in the background before.
     pub(crate) fn flush(&self) -> io::Result<()> {
-        let mut families = Vec::with_capacity(FAMILIES.len());
-        for name in FAMILIES {
-            families.push(rocks::family(&self.db, name)?);
-        }
+        let families: Vec<_> = self.families().collect();
         let mut how = FlushOptions::default();
         how.set_wait(true);
         self.db
-            .flush_cfs_opt(&families, &how)
+            .flush_cfs_opt(&families.iter().collect::<Vec<_>>(), &how)
             .map_err(rocks::io_error)?;
         self.collect_bodies()?;
         self.health()
     }
 
+    fn families(&self) -> impl Iterator<Item = Arc<BoundColumnFamily<'_>>> {
+        let names = FAMILIES.into_iter().chain([ARCHIVE]);
+        names.filter_map(|name| self.db.cf_handle(name))
+    }
+
     /// Tells compactions how many of the oldest files with bodies they may rewrite to get rid of dead ones.
     fn collect_bodies(&self) -> io::Result<()> {
-        let bodies = rocks::family(&self.db, BODIES)?;
+        let bodies = &rocks::family(&self.db, BODIES)?;
         let look = |property: &str| {
             let value = self.db.property_int_value_cf(bodies, property);
             value
@@ -261,7 +283,7 @@ impl Generation {
 
     /// The body of `job`, if it is there.
     pub(crate) fn body(&self, job: JobId) -> io::Result<Option<Bytes>> {
-        let bodies = rocks::family(&self.db, BODIES)?;
+        let bodies = &rocks::family(&self.db, BODIES)?;
         let found = self.db.get_cf(bodies, job.0.to_be_bytes());
         Ok(found.map_err(rocks::io_error)?.map(Bytes::from))
     }
@@ -276,40 +298,32 @@ impl Generation {
 
     /// Bytes on disk and in memtables, about.
     pub(crate) fn bytes(&self) -> u64 {
-        let of = |name: &str| -> u64 {
-            let Some(family) = self.db.cf_handle(name) else {
-                return 0;
-            };
-            [
-                "rocksdb.live-sst-files-size",
-                "rocksdb.live-blob-file-size",
-                "rocksdb.cur-size-all-mem-tables",
-            ]
-            .iter()
-            .filter_map(|property| self.db.property_int_value_cf(family, *property).ok()?)
-            .sum()
+        self.sum_of(&[
+            "rocksdb.live-sst-files-size",
+            "rocksdb.live-blob-file-size",
+            "rocksdb.cur-size-all-mem-tables",
+        ])
+    }
+
+    fn sum_of(&self, properties: &[&str]) -> u64 {
+        let of = |family| -> u64 {
+            let value = |name: &&str| self.db.property_int_value_cf(&family, *name).ok()?;
+            properties.iter().filter_map(value).sum()
         };
-        FAMILIES.iter().map(|name| of(name)).sum()
+        self.families().map(of).sum()
     }
 
     /// Bytes of the tables on disk: what compactions copy.
     pub(crate) fn table_bytes(&self) -> u64 {
-        let of = |name: &&str| {
-            let family = self.db.cf_handle(name)?;
-            let property = "rocksdb.total-sst-files-size";
-            self.db.property_int_value_cf(family, property).ok()?
-        };
-        FAMILIES.iter().filter_map(of).sum()
+        self.sum_of(&["rocksdb.total-sst-files-size"])
     }
 
     /// Gives room of deleted rows back: for a disk that is nearly full.
     pub(crate) fn compact(&self) -> io::Result<()> {
         self.collect_bodies()?;
-        for name in FAMILIES {
-            if let Some(family) = self.db.cf_handle(name) {
-                self.db
-                    .compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
-            }
+        for family in self.families() {
+            self.db
+                .compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
         }
         Ok(())
     }
@@ -322,8 +336,8 @@ impl Generation {
 
     /// Bodies that were owed when the process ended, and whose job was gone.
     fn drop_orphans(&self) -> io::Result<()> {
-        let meta = rocks::family(&self.db, META)?;
-        let bodies = rocks::family(&self.db, BODIES)?;
+        let meta = &rocks::family(&self.db, META)?;
+        let bodies = &rocks::family(&self.db, BODIES)?;
         let mut batch = WriteBatch::default();
         for item in self.db.iterator_cf(
             meta,
@@ -346,7 +360,7 @@ impl Generation {
 }
 
 /// Without a write-ahead log: durable with the next flush.
-fn unlogged() -> WriteOptions {
+pub(super) fn unlogged() -> WriteOptions {
     let mut how = WriteOptions::default();
     how.disable_wal(true);
     how

@@ -61,7 +61,7 @@ pub(super) fn load_of(db: &DB) -> io::Result<Loaded> {
         });
     }
     let mut rows: Vec<io::Result<Row>> = Vec::new();
-    let meta = rocks::family(db, META)?;
+    let meta = &rocks::family(db, META)?;
     if let Some(row) = db.get_cf(meta, MACHINE).map_err(rocks::io_error)? {
         let row = decode_row(&row).map_err(codec::invalid)?;
         // Of a newer level the digest would be another one, and look like damage.
@@ -72,7 +72,7 @@ pub(super) fn load_of(db: &DB) -> io::Result<Loaded> {
     }
     let mut families = Vec::new();
     for name in ROW_FAMILIES {
-        let family = rocks::family(db, name)?;
+        let family = &rocks::family(db, name)?;
         let mut how = ReadOptions::default();
         how.fill_cache(false);
         families.push(db.iterator_cf_opt(family, how, IteratorMode::Start));
@@ -108,7 +108,7 @@ pub(super) fn load_of(db: &DB) -> io::Result<Loaded> {
 }
 
 pub(super) fn position_of(db: &DB) -> io::Result<(Option<Position>, Membership)> {
-    let meta = rocks::family(db, META)?;
+    let meta = &rocks::family(db, META)?;
     let get = |name: &[u8]| db.get_cf(meta, name).map_err(rocks::io_error);
     let applied = match get(APPLIED)? {
         Some(value) => Some(codec::decode_position(&value)?),

@@ -268,7 +268,8 @@ impl StateStore for StateMirror {
         self.shared.replaced();
         let now = Instant::now();
         let mut front = self.shared.front.lock();
-        front.record(applied, membership, &mut changes, now);
+        let cached = |job| self.shared.cache.get(job);
+        front.record(applied, membership, &mut changes, cached, now);
         if self.shared.is_due(&front, now) {
             self.shared.close(&mut front, machine, &changes);
         } else {

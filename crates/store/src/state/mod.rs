@@ -4,6 +4,7 @@
 //! write-ahead log; what it needs is that every state that can be found on disk is exactly that of
 //! one applied index. Source: design 10.1 and 10.9.
 
+mod archive;
 mod bodies;
 mod body_files;
 mod families;

@@ -23,7 +23,7 @@ impl<'a> Moment<'a> {
     }
 
     fn meta(&self, name: &[u8]) -> io::Result<Option<Bytes>> {
-        let meta = rocks::family(self.db, META)?;
+        let meta = &rocks::family(self.db, META)?;
         let found = self.view.get_cf(meta, name).map_err(rocks::io_error)?;
         Ok(found.map(Bytes::from))
     }
@@ -55,7 +55,7 @@ impl<'a> Moment<'a> {
         &self,
     ) -> io::Result<impl Iterator<Item = io::Result<(Bytes, Option<Bytes>)>> + use<'_, 'a>> {
         let iterate = |name: &str| -> io::Result<DBIterator<'_>> {
-            let family = rocks::family(self.db, name)?;
+            let family = &rocks::family(self.db, name)?;
             let mut how = ReadOptions::default();
             how.fill_cache(false);
             Ok(self.view.iterator_cf_opt(family, how, IteratorMode::Start))

@@ -5,6 +5,8 @@ use trellis_consensus::{Membership, Position};
 use trellis_queue::Key;
 use trellis_types::JobId;
 
+use super::archive::PendingRecord;
+
 /// Everything that changed between two applied indexes, as it is at the second one. Written as one
 /// batch or not at all (design 10.1).
 pub(crate) struct Window {
@@ -27,6 +29,8 @@ pub(crate) struct Window {
     pub(crate) orphaned: Vec<JobId>,
     /// Those of them whose body is dropped now.
     pub(crate) settled: Vec<JobId>,
+    /// Message history, in the order of recording.
+    pub(crate) records: Vec<PendingRecord>,
     /// About how many bytes all this is.
     pub(crate) bytes: usize,
 }
@@ -44,6 +48,7 @@ impl Window {
             dropped: Vec::new(),
             orphaned: Vec::new(),
             settled: Vec::new(),
+            records: Vec::new(),
             bytes: 0,
         }
     }
@@ -61,5 +66,6 @@ impl Window {
             + self.dropped.len()
             + self.orphaned.len()
             + self.settled.len()
+            + self.records.len()
     }
 }

@@ -37,7 +37,7 @@ fn busy(folder: &Folder) -> Replica {
     node
 }
 
-fn saved(node: &Replica) -> Vec<u8> {
+pub(super) fn saved(node: &Replica) -> Vec<u8> {
     let state = &node.opened.state;
     let frozen = state.freeze(&node.machine).unwrap();
     let origin = BackupOrigin {
@@ -66,7 +66,7 @@ fn new_node() -> NewNode {
     }
 }
 
-fn restored(folder: &Folder, backup: &[u8]) -> Result<crate::Restored, RestoreError> {
+pub(super) fn restored(folder: &Folder, backup: &[u8]) -> Result<crate::Restored, RestoreError> {
     let mut reader = BackupReader::open(backup)?;
     let options = folder.options.clone();
     restore(&folder.path(), &mut reader, &new_node(), options, |_| ())

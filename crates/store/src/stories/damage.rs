@@ -302,6 +302,7 @@ fn trellis_window(node: &Replica) -> crate::state::Window {
         dropped: Vec::new(),
         orphaned: Vec::new(),
         settled: Vec::new(),
+        records: Vec::new(),
         bytes: 0,
     }
 }

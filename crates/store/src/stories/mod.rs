@@ -4,6 +4,7 @@
 mod backup;
 mod cluster;
 mod damage;
+mod history;
 mod identity;
 mod level;
 mod log;

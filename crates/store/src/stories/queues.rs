@@ -47,6 +47,7 @@ fn pull(max: u32) -> Command {
         lease: true,
         request: None,
         only: None,
+        worker: None,
     }))
 }
 
@@ -54,6 +55,7 @@ fn settle(job: u64, end: End) -> Command {
     Command::Settle(Box::new(Settle {
         tube: mail(),
         items: vec![Settling {
+            response: None,
             job: JobId(job),
             attempt: 1,
             end,

@@ -16,7 +16,8 @@ use super::Cli;
 
 /// Commands that only read.
 const READ_ONLY: &str = "status, top, health, completions, config check, config show, queues list, queues stats, \
-    queues messages, queues dead-letters, queues causes, schedules list, outgoing show, tubes list, tubes jobs, member list, \
+    queues messages, queues dead-letters, queues causes, queues show, queues search, queues workers, \
+    schedules list, outgoing show, tubes list, tubes jobs, member list, \
     group list, backup info, backup list, backup verify, upgrade check, webhooks list, token list";
 
 /// Commands that start or reconfigure nodes, or that a healthy node never refuses.
@@ -76,6 +77,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("queues retry work msg_1 nonsense", "nonsense"),
     ("queues purge work msg_1 nonsense", "nonsense"),
     ("queues move work --to missing --yes", "queue_not_found"),
+    ("queues resend work msg_1", "not_kept"),
     ("token revoke missing", "no token"),
     ("queues purge work --label nonsense", "nonsense"),
     ("tubes clear work --label nonsense", "nonsense"),

@@ -67,6 +67,7 @@ pub(super) fn row_of(header: &Header, stand: &Stand, now: Timestamp) -> JobRow {
     let seconds = |ns: u64| Seconds(u32::try_from(ns / SECOND).unwrap_or(u32::MAX));
     let until = Timestamp(header.deadline_ns.div_ceil(MS));
     JobRow {
+        worker: None,
         id: stand.id,
         order: stand.id.0,
         tube: stand.tube,

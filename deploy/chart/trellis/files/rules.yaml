@@ -121,7 +121,7 @@ groups:
           runbook_url: docs/runbooks/TrellisDeadLettersGrowing.md
       - alert: TrellisMessagesDiscarded
         expr: |
-          max by (namespace, job) (increase(trellis_messages_dropped_total[15m]) + increase(trellis_messages_expired_total[15m])) > 0
+          max by (namespace, job) (increase(trellis_messages_total{event=~"dropped|expired"}[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: Queues of {{ $labels.job }} have dropped or expired messages within 15 minutes

@@ -50,6 +50,14 @@ pub enum Event {
         counters: Counters,
         left: Vec<usize>,
     },
+    /// Message history was compared with so many deliveries that consumers saw. `is_short` means that the queue's limit
+    /// deletes records during the scenario.
+    HistoryRead {
+        attempts: u64,
+        gaps: Vec<String>,
+        is_short: bool,
+        contradiction: Option<String>,
+    },
     /// A queue was deleted, and so many jobs were left under its name.
     Deleted { left: u64 },
     /// The scenario's URL schedule was asked, once, to change its URL and its body to those with this number.

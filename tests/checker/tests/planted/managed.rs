@@ -1,7 +1,7 @@
 //! Each rule of managed queues violated once, next to a similar history that is sound.
 
 use trellis_checker::{
-    Invariant::{self, M1, M2, M3, M4, M5, M6, M7, M8, M9},
+    Invariant::{self, M1, M2, M3, M4, M5, M6, M7, M8, M9, M10},
     check,
     history::{
         Demands, Header, NodeEvent, Record, SECOND, Stage,
@@ -423,4 +423,26 @@ fn every_scenario_completes() {
     };
     history(|_| {}).event(Event::Ended).record(end).is_sound();
     history(|_| {}).record(end).violates(&[M9]);
+}
+
+#[test]
+fn history_contradicts_no_client_and_has_gaps_only_for_a_reason() {
+    let read = |has_gap: bool, is_short, contradicts: bool| Event::HistoryRead {
+        attempts: 1,
+        gaps: Vec::from_iter(has_gap.then(String::new)),
+        is_short,
+        contradiction: contradicts.then(String::new),
+    };
+    let begun = history(|_| {});
+    begun.event(read(false, false, false)).is_sound();
+    begun.event(read(true, true, false)).is_sound();
+    begun.fault(47).event(read(true, false, false)).is_sound();
+    begun
+        .fault(1)
+        .event(read(true, false, false))
+        .violates(&[M10]);
+    begun
+        .fault(47)
+        .event(read(false, true, true))
+        .violates(&[M10]);
 }

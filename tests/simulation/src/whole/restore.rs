@@ -42,7 +42,8 @@ impl World {
         backup.hold_windows(false);
         let loaded = backup.load()?;
         // As `trellis restore` does.
-        let machine = with_meta(&loaded.machine, |meta| meta.raise_level(FEATURE_LEVEL))?;
+        let mut machine = with_meta(&loaded.machine, |meta| meta.raise_level(FEATURE_LEVEL))?;
+        machine.discard_history();
         let folder = &mut self.houses[0].folder;
         folder.identity = Arc::new(MemoryIdentity::restored(folder.identity.node()));
         let index = loaded.applied.map_or(0, |applied| applied.index) + 1;

@@ -1,7 +1,7 @@
 //! Opens sessions on nodes of other groups. All clients of this node share one stream to each such node, and
 //! concurrent messages are batched.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
@@ -61,6 +61,8 @@ pub(crate) struct RemoteSession {
     session: u64,
     /// The client's connection broke.
     disconnected: bool,
+    /// The client's address, until it is sent with the first request.
+    address: String,
 }
 
 impl RemoteSession {
@@ -69,6 +71,7 @@ impl RemoteSession {
             link,
             session,
             disconnected: false,
+            address: String::new(),
         }
     }
 
@@ -77,13 +80,14 @@ impl RemoteSession {
         self.disconnected = true;
     }
 
-    pub(crate) fn send(&self, up: LegRequest) {
+    pub(crate) fn send(&mut self, up: LegRequest) {
         let up = Some(codec::encode_leg_request(up));
         // If the link has closed, the session is about to receive its final event.
         let _ = self.link.requests.send(pb::SessionUp {
             session: self.session,
             up,
             disconnected: false,
+            address: std::mem::take(&mut self.address),
         });
     }
 }
@@ -97,6 +101,7 @@ impl Drop for RemoteSession {
             session: self.session,
             up: None,
             disconnected: self.disconnected,
+            address: String::new(),
         });
     }
 }
@@ -106,14 +111,17 @@ impl Drop for RemoteSession {
 pub(crate) fn open(
     core: &Core,
     group: Option<&GroupEntry>,
+    client: Option<IpAddr>,
     on_event: EventCallback,
 ) -> RemoteSession {
     let found = group.and_then(|group| try_open(core, group, &on_event));
-    found.unwrap_or_else(|| {
+    let mut session = found.unwrap_or_else(|| {
         on_event(LegEvent::Ended(LegEnd::Unreached));
         let (link, _) = Link::new(None);
         RemoteSession::new(link, 0)
-    })
+    });
+    session.address = client.map(|it| it.to_string()).unwrap_or_default();
+    session
 }
 
 fn try_open(core: &Core, group: &GroupEntry, on_event: &EventCallback) -> Option<RemoteSession> {

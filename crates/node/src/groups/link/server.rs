@@ -91,7 +91,8 @@ impl Sessions {
         let leg = match self.all.entry(message.session) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                let leg = LegSession::open(&self.core, None, on_event.clone());
+                let address = message.address.parse().ok();
+                let leg = LegSession::open(&self.core, None, address, on_event.clone());
                 if leg.is_err() {
                     // Nothing was executed, so the client can retry on another node.
                     on_event(LegEvent::Ended(LegEnd::Closed(CloseReason::Drained)));

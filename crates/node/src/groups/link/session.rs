@@ -1,6 +1,9 @@
 //! The serving end of a leg: a session on this node, for a client connected either here or to another group.
 
-use std::sync::{Arc, Weak};
+use std::{
+    net::IpAddr,
+    sync::{Arc, Weak},
+};
 
 use tokio::task::AbortHandle;
 use trellis_queue::Machine;
@@ -32,6 +35,7 @@ impl LegSession {
     pub(crate) fn open(
         core: &Core,
         client: Option<Arc<Line>>,
+        address: Option<IpAddr>,
         on_event: EventCallback,
     ) -> Result<Self, Refused> {
         let kind = match client {
@@ -41,6 +45,7 @@ impl LegSession {
         let sink = Arc::new(Sink {
             core: Arc::downgrade(&core.0),
             client,
+            address,
             on_event: on_event.clone(),
         });
         let line = Line::new(sink);
@@ -160,6 +165,7 @@ fn availability(
 struct Sink {
     core: Weak<Inner>,
     client: Option<Arc<Line>>,
+    address: Option<IpAddr>,
     on_event: EventCallback,
 }
 
@@ -172,6 +178,10 @@ impl ReplySink for Sink {
 
     fn close(&self, why: CloseReason) {
         (self.on_event)(LegEvent::Ended(LegEnd::Closed(why)));
+    }
+
+    fn address(&self) -> Option<IpAddr> {
+        self.address
     }
 
     fn has_hung_up(&self) -> bool {

@@ -49,6 +49,8 @@ pub(crate) struct Connection {
     pub(crate) end_wait: bool,
     /// Whether the machine may know this session: then it has to be told of its end.
     pub(crate) known: bool,
+    /// Whether the machine has been told who this worker is.
+    identified: bool,
     /// Submitted reserves whose fate is open and that may park.
     reserves: usize,
     /// Parked reserves: one, but for a moment more, when a wait ends inside the batch that the
@@ -163,6 +165,7 @@ impl Connection {
             over: false,
             end_wait: false,
             known: false,
+            identified: false,
             reserves: 0,
             parked: 0,
             guard: None,

@@ -33,6 +33,7 @@ impl Connection {
             over: self.over,
             end_wait: self.end_wait,
             known: self.known,
+            identified: self.identified,
             reserves: self.reserves,
             parked: self.parked,
             guard: self.guard,

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use trellis_queue::{
-    Command, Item,
+    Command, Item, Protocol, WorkerInfo,
     managed::{Pull, Refusal, Told},
 };
 use trellis_types::{
@@ -16,7 +16,11 @@ use super::{Connection, Course, Kind, Pump, State, Undo, commands::Work};
 use crate::{
     Answer, Call, CloseReason, Counters, Refer,
     call::Noted,
-    origin::{Outbound, Read, Ticket, batches::Rider, tubes::Way},
+    origin::{
+        Outbound, Read, Ticket,
+        batches::{OWN_BYTES, Rider, own_item},
+        tubes::Way,
+    },
 };
 
 impl Connection {
@@ -155,6 +159,12 @@ impl Connection {
         now: Instant,
         outbound: &mut Outbound,
     ) -> u64 {
+        if matches!(
+            command,
+            Command::Reserve { .. } | Command::ReserveJob { .. }
+        ) {
+            self.identify(outbound);
+        }
         let since = *self.slots[place].since.get_or_insert(now);
         let item = Item {
             connection: self.id,
@@ -165,6 +175,19 @@ impl Connection {
             slot: self.first + place as u64,
         };
         outbound.push(&item, rider, Some(since), bytes)
+    }
+
+    /// Names this worker before its first reserve.
+    fn identify(&mut self, outbound: &mut Outbound) {
+        // Behind a reserve that may park, another item could push the next one out of the guarded batch.
+        if self.identified || !outbound.identifies_workers || self.guard.is_some() {
+            return;
+        }
+        self.identified = true;
+        let address = self.line.address().map(|address| address.to_string());
+        let worker = WorkerInfo::at(Protocol::Beanstalk, address.unwrap_or_default());
+        let rider = Rider::Identify(self.id, worker);
+        outbound.push(&own_item(&rider), rider, None, OWN_BYTES);
     }
 
     /// The poll of a barrier goes through the log after all: something is ready.

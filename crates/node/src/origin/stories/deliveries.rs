@@ -179,6 +179,7 @@ fn messages_that_were_pulled_are_told_and_taken_back_as_jobs_are() {
         lease: false,
         request: None,
         only: None,
+        worker: None,
     };
     story.say(
         &bob,
@@ -226,6 +227,7 @@ fn pull_in_flight(lease: bool) -> (Story, Client) {
         lease,
         request: None,
         only: None,
+        worker: None,
     }));
     story.say(&client, [Call::Ask(Box::new(pull))]);
     story.hand();

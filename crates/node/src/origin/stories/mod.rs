@@ -66,6 +66,10 @@ impl ReplySink for Ear {
 pub(crate) struct NoBodies;
 
 impl Bodies for NoBodies {
+    fn archive(&self, _: &Machine) -> Box<dyn trellis_consensus::Archive> {
+        Box::new(std::collections::BTreeMap::new())
+    }
+
     fn owe(&self, _: JobId, _: u32) -> Owed {
         Owed::at_hand(Bytes::new())
     }

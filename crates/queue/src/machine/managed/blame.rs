@@ -8,7 +8,7 @@ use super::{
     super::{Machine, jobs::Job},
     Failure, is_lease,
 };
-use crate::{Outcome, TubeId};
+use crate::{Outcome, TubeId, managed::AttemptOutcome};
 
 /// How a delivery ended without a settlement.
 #[derive(Clone, Copy, Debug)]
@@ -66,9 +66,15 @@ impl Machine {
         out: &mut Outcome,
     ) {
         if self.is_interrupted(id) {
+            self.record_attempt(id, AttemptOutcome::Interrupted);
             self.make_ready_and(id, change, out);
             return;
         }
+        let outcome = match how {
+            Abandonment::TimedOut => AttemptOutcome::TimedOut,
+            Abandonment::Disconnected => AttemptOutcome::Disconnected,
+        };
+        self.record_attempt(id, outcome);
         let error = match how {
             _ if !self.at_level_3() => "",
             Abandonment::TimedOut => "the delivery timed out",

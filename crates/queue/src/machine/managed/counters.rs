@@ -23,7 +23,10 @@ impl Machine {
         self.touch(Key::Counters(tube));
         self.turn_pages(tube);
         if let Some(managed) = self.managed_mut(tube) {
+            let before = managed.counters.totals;
             add(&mut managed.counters.totals);
+            let added = managed.counters.totals.since(&before);
+            self.report.counted = self.report.counted.plus(&added);
         }
     }
 

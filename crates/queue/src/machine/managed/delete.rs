@@ -77,6 +77,7 @@ impl Machine {
         self.count_feeder(dead_letters.as_ref(), false);
         self.empty_bucket_event(tube);
         self.forget_age(tube);
+        self.clear_archive(tube);
         self.touch(Key::Queue(tube));
         self.touch(Key::Counters(tube));
         for span in Span::ALL {

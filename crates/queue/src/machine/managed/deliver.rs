@@ -60,6 +60,7 @@ impl Machine {
             lease: pull.lease,
             memo: name.map(|(name, _)| name),
             fingerprint: name.map_or(0, |(_, fingerprint)| fingerprint),
+            worker: pull.worker.clone().filter(|_| self.at_level_3()),
         };
         let polls = pull.wait == Some(Seconds(0));
         let suspended = self
@@ -92,6 +93,7 @@ impl Machine {
         let body_bytes = job.body_bytes;
         let timeout = pull.timeout.unwrap_or_else(|| self.pull_timeout(job));
         let attempt = self.hold_for(id, holder(pull.lease, session), timeout)?;
+        self.name_holder(id, pull.worker.as_ref());
         Some(Pulled {
             job: id,
             attempt,
@@ -209,6 +211,7 @@ impl Machine {
             let Some(attempt) = self.hold_for(place.job, holder, ttr) else {
                 break;
             };
+            self.name_holder(place.job, terms.worker.as_ref());
             pulled.push(Pulled {
                 job: place.job,
                 attempt,
@@ -261,6 +264,7 @@ impl Machine {
             totals.operations = totals.operations.saturating_add(operations(body_bytes));
         });
         self.take_token(tube);
+        self.record_wait(job, tube);
         let until_started = self
             .attributes
             .get(&job)

@@ -7,8 +7,8 @@ use super::super::digest::Hash;
 use crate::{
     Row,
     managed::{
-        Attributes, Counters, DedupMode, Document, DocumentKind, Exhausted, History, LaneRow, Memo,
-        Policy, PullTerms, Queue, Reason, Span, Totals,
+        Attributes, Counters, DedupMode, Document, DocumentKind, Exhausted, ExitReason, History,
+        LaneRow, Memo, Policy, PullTerms, Queue, Reason, Record, Segment, Span, Totals,
     },
 };
 
@@ -55,7 +55,14 @@ pub(in super::super) fn fingerprint(row: &Row) -> u64 {
             hash.word(row.id.0);
             document(&row.document, &mut hash);
         }
+        Row::Segment(row) => {
+            hash = Hash::of_kind(14);
+            hash.word(row.tube.0);
+            hash.word(row.number);
+            segment(&row.segment, &mut hash);
+        }
         Row::Meta(_)
+        | Row::Worker(_)
         | Row::Tube(_)
         | Row::Job(_)
         | Row::Origin(_)
@@ -73,6 +80,7 @@ pub(in super::super) fn pull(terms: &PullTerms, hash: &mut Hash) {
     optional(terms.memo.map(|[first, _]| first), hash);
     hash.word(terms.memo.map_or(0, |[_, second]| second));
     hash.word(terms.fingerprint);
+    hash.worker(terms.worker.as_deref());
 }
 
 fn optional(value: Option<u64>, hash: &mut Hash) {
@@ -104,6 +112,8 @@ fn policy(policy: &Policy, hash: &mut Hash) {
         rate,
         per_key,
         closed,
+        history,
+        history_bytes,
     } = policy;
     optional(max_retries.map(u64::from), hash);
     hash.pair(retry_delay.0, retry_delay_max.0);
@@ -127,6 +137,8 @@ fn policy(policy: &Policy, hash: &mut Hash) {
     optional(per_key.concurrency.map(u64::from), hash);
     hash.pair(per_key.ordered.into(), per_key.fair.into());
     hash.word(u64::from(*closed));
+    hash.added_option(1, history.map(|age| age.0.into()));
+    hash.added_option(2, *history_bytes);
 }
 
 fn totals(totals: &Totals, hash: &mut Hash) {
@@ -140,6 +152,7 @@ fn counters(counters: &Counters, hash: &mut Hash) {
     hash.word(counters.bucket.empty_until.0);
     hash.word(counters.retain_at.0);
     hash.added(1, counters.unkeyed_turn);
+    hash.added(2, counters.history_since.0);
 }
 
 fn history(history: &History, hash: &mut Hash) {
@@ -218,4 +231,48 @@ fn document(document: &Document, hash: &mut Hash) {
     hash.text(&document.name);
     hash.word(document.version);
     hash.bytes(&document.value);
+}
+
+fn segment(segment: &Segment, hash: &mut Hash) {
+    hash.word(segment.first_at.0);
+    hash.word(segment.last_at.0);
+    hash.word(segment.lowest_job);
+    hash.word(segment.highest_job);
+    hash.word(segment.records);
+    hash.word(segment.bytes);
+    hash.word(segment.hash);
+}
+
+/// What a history record adds to the hash of its segment.
+pub(super) fn record(record: &Record) -> u64 {
+    let mut hash = Hash::of_kind(16);
+    hash.word(record.job.0);
+    hash.word(record.at.0);
+    if let Some(attempt) = &record.attempt {
+        hash.pair(attempt.number, attempt.outcome as u32);
+        hash.word(attempt.started.0);
+        hash.worker(attempt.worker.as_deref());
+        hash.text(&attempt.error);
+        hash.added_option(1, attempt.http_status.map(u64::from));
+    }
+    if let Some(exit) = &record.exit {
+        match &exit.reason {
+            ExitReason::Done => hash.word(1),
+            ExitReason::Dropped => hash.word(2),
+            ExitReason::Expired => hash.word(3),
+            ExitReason::Deleted => hash.word(4),
+            ExitReason::Moved(target) => hash.text(target.as_str()),
+        }
+        hash.word(exit.created.0);
+        hash.pair(exit.priority.0, exit.attempts);
+        hash.pair(exit.failures, exit.body_bytes);
+        hash.word(exit.keeps_body.into());
+        hash.text(&exit.error);
+        hash.text(exit.key.as_deref().unwrap_or_default());
+        for (name, value) in &exit.labels {
+            hash.text(name);
+            hash.text(value);
+        }
+    }
+    hash.end()
 }

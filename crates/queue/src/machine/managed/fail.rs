@@ -8,7 +8,7 @@ use trellis_types::{
 use super::super::{Machine, jobs::Job};
 use crate::{
     DiscardReason, JobState, Key, Outcome, TubeId,
-    managed::{Arrival, Attributes, Death, Exhausted, Reason},
+    managed::{Arrival, Attributes, Death, Exhausted, ExitReason, Reason},
 };
 
 /// How a delivery failed.
@@ -129,6 +129,7 @@ impl Machine {
                     Reason::Rejected => DiscardReason::Rejected,
                 };
                 self.report_discard(id, reason, out);
+                self.record_exit(id, ExitReason::Dropped);
                 self.dismiss(id);
             }
             Some(Exhausted::Bury) | None => {
@@ -170,6 +171,9 @@ impl Machine {
             Some(_) => job.ttr,
             None => self.ttr_of(job),
         };
+        if let Some(target) = self.tubes.get(target) {
+            self.record_exit(id, ExitReason::Moved(target.name.clone()));
+        }
         self.forget_dedup(id);
         self.count(source, |totals| {
             totals.moved_out = totals.moved_out.saturating_add(1);

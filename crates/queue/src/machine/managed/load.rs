@@ -16,7 +16,9 @@ use super::{
 };
 use crate::{
     Key, Row, TubeId,
-    managed::{AttributesRow, CountersRow, DocumentRow, HistoryRow, MemoRow, QueueRow, Span},
+    managed::{
+        AttributesRow, CountersRow, DocumentRow, HistoryRow, MemoRow, QueueRow, SegmentRow, Span,
+    },
 };
 
 /// Rows of queues, kept until the tubes and jobs that they belong to are there.
@@ -25,6 +27,7 @@ pub(in super::super) struct LoadingQueues {
     queues: BTreeMap<TubeId, QueueRow>,
     counters: BTreeMap<TubeId, CountersRow>,
     history: BTreeMap<(TubeId, Span), HistoryRow>,
+    segments: BTreeMap<u64, SegmentRow>,
 }
 
 impl Machine {
@@ -57,7 +60,9 @@ impl Machine {
                 id,
                 document: self.documents.get(id)?.clone(),
             })),
+            Key::Segment(number) => Row::Segment(Box::new(self.segment_row(number)?)),
             Key::Meta
+            | Key::Worker(_)
             | Key::Tube(_)
             | Key::Job(_)
             | Key::Origin(_)
@@ -86,6 +91,7 @@ impl Machine {
             .chain(lanes)
             .chain(memos)
             .chain(documents)
+            .chain(self.segments.keys().map(|number| Key::Segment(*number)))
             .filter_map(|key| self.managed_row(key))
     }
 
@@ -121,7 +127,9 @@ impl Machine {
                 self.counts.extras = self.counts.extras.saturating_add(1);
                 self.documents.insert(row.id, row.document)
             }
+            Row::Segment(row) => loading.segments.insert(row.number, *row).is_none(),
             Row::Meta(_)
+            | Row::Worker(_)
             | Row::Tube(_)
             | Row::Job(_)
             | Row::Origin(_)
@@ -136,6 +144,7 @@ impl Machine {
             queues,
             mut counters,
             mut history,
+            segments,
         } = loading;
         let mut dead_letters = Vec::new();
         let at_level_3 = self.at_level_3();
@@ -166,6 +175,9 @@ impl Machine {
         ensure(counters.is_empty() && history.is_empty(), || {
             "there are counters for a tube that is not a queue".to_owned()
         })?;
+        for row in segments.values() {
+            self.load_segment(row)?;
+        }
         for name in dead_letters {
             let managed = self
                 .names

@@ -4,7 +4,7 @@
 use trellis_types::limits::JOB_MEMORY_BYTES;
 
 use super::{super::Machine, Managed};
-use crate::managed::{Attributes, Document, Memo, Span};
+use crate::managed::{Attributes, Document, Memo, Policy, Span};
 
 /// Reserved for each message of a queue, because a failure cannot be refused: its attributes, error text and entry in
 /// the dead-letter index.
@@ -14,6 +14,12 @@ const STEP_BYTES: u64 = 128;
 const QUEUE_BYTES: u64 = 2_048;
 /// The task and the session that wait for a webhook's messages.
 const CONSUMER_BYTES: u64 = 16 * 1_024;
+/// The segments of a queue that keeps history.
+const ARCHIVE_BYTES: u64 = 16 * 1_024;
+
+/// The worker of a pulled message.
+pub(in super::super) const HOLDER_BYTES: u64 = 320;
+
 const DOCUMENT_BYTES: u64 = 512;
 const LANE_BYTES: u64 = 448;
 /// The index entries of a message with a key.
@@ -77,6 +83,11 @@ impl Machine {
         self.has_bytes(JOB_MEMORY_BYTES, Purpose::Growth)
     }
 
+    pub(in super::super) fn has_memory_for_holder(&self) -> bool {
+        // Pulls with an idempotency key need the rest of the headroom.
+        self.has_bytes(HOLDER_BYTES, Purpose::Statistics)
+    }
+
     /// Whether queues refuse even the smallest message for lack of memory.
     pub fn is_memory_full(&self) -> bool {
         self.counts.queues > 0 && !self.has_bytes(message_bytes(), Purpose::Growth)
@@ -114,6 +125,7 @@ impl Machine {
             .chain(self.lanes.values().map(|lane| lane_bytes(&lane.key)))
             .chain(self.memos.iter().map(|(_, memo)| memo_bytes(memo)))
             .chain(documents)
+            .chain(self.holders.values().map(|_| HOLDER_BYTES))
             .fold(0, u64::saturating_add);
     }
 }
@@ -156,11 +168,12 @@ pub(super) fn stored_document_bytes(document: &Document) -> u64 {
 }
 
 /// The notes are opaque here, so any notes count as a webhook. Its parsed settings take twice their size.
-pub(super) fn queue_bytes(notes: &[u8]) -> u64 {
-    match notes.len() {
+pub(super) fn queue_bytes(policy: &Policy, notes: &[u8]) -> u64 {
+    let archive = policy.history.map_or(0, |_| ARCHIVE_BYTES);
+    archive.saturating_add(match notes.len() {
         0 => QUEUE_BYTES,
         length => sized(QUEUE_BYTES + CONSUMER_BYTES, length.saturating_mul(3)),
-    }
+    })
 }
 
 /// A queue with its statistics, but without its messages.
@@ -168,7 +181,10 @@ pub(super) fn managed_bytes(managed: &Managed) -> u64 {
     Span::ALL
         .iter()
         .map(|span| step_bytes(managed.past.of(*span).past.len()))
-        .fold(queue_bytes(&managed.queue.notes), u64::saturating_add)
+        .fold(
+            queue_bytes(&managed.queue.policy, &managed.queue.notes),
+            u64::saturating_add,
+        )
 }
 
 pub(super) fn step_bytes(steps: usize) -> u64 {

@@ -2,6 +2,7 @@
 
 mod act;
 mod activity;
+mod archive;
 mod arrival_order;
 mod blame;
 mod counters;
@@ -17,6 +18,7 @@ mod memo;
 mod memory;
 mod queue;
 mod read;
+mod record;
 mod retain;
 mod send;
 mod settle;
@@ -36,6 +38,7 @@ use crate::{
     managed::{Counters, History, LaneId, Queue, Span},
 };
 
+use archive::Archive;
 use arrival_order::ArrivalOrder;
 pub(super) use blame::Abandonment;
 pub(super) use dead_letters::DeadLetters;
@@ -44,7 +47,9 @@ pub(super) use fail::Failure;
 pub(super) use lane::Lane;
 pub(super) use load::{LoadingQueues, is_lease};
 pub(super) use memo::Memos;
+pub(super) use memory::HOLDER_BYTES;
 pub use read::{Cursor, Messages};
+pub(super) use record::Report;
 pub(super) use settle::Departure;
 pub(super) use shared_turn::UNKEYED;
 
@@ -54,6 +59,7 @@ pub(super) struct Managed {
     pub(super) queue: Queue,
     pub(super) counters: Counters,
     pub(super) past: Past,
+    pub(super) archive: Archive,
     /// The lanes of its keys, as long as they have messages.
     pub(super) keys: BTreeMap<String, LaneId>,
     /// All ready messages that have a key. The first of a lane stands among the tube's ready ones, too,
@@ -102,6 +108,7 @@ impl Managed {
             queue,
             counters: Counters::default(),
             past: Past::default(),
+            archive: Archive::default(),
             keys: BTreeMap::new(),
             keyed: BTreeSet::new(),
             shown: 0,

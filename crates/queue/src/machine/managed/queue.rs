@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Key, Outcome, TubeId,
-    managed::{Exhausted, Queue, Refusal, SetQueue, Span, Told},
+    managed::{Exhausted, Policy, Queue, Refusal, SetQueue, Span, Told},
 };
 
 impl Machine {
@@ -44,12 +44,14 @@ impl Machine {
         if is_new && self.counts.queues >= limits::QUEUES_MAX {
             return Err(Refusal::TooMany);
         }
-        let size_before = queue.map_or(0, |managed| queue_bytes(&managed.queue.notes));
+        let size_before = queue.map_or(0, |managed| {
+            queue_bytes(&managed.queue.policy, &managed.queue.notes)
+        });
         let converted = known
             .filter(|_| is_new)
             .and_then(|tube| self.tubes.get(tube));
         let reserved = converted.map_or(0, |tube| tube.jobs().saturating_mul(FAILURE_BYTES));
-        let size = queue_bytes(&set.notes).saturating_add(reserved);
+        let size = queue_bytes(&self.supported(&set.policy), &set.notes).saturating_add(reserved);
         let backlog = known
             .filter(|_| !is_new)
             .and_then(|tube| self.tubes.get(tube))
@@ -73,7 +75,7 @@ impl Machine {
         };
 
         let had = self.managed(tube).map(|managed| managed.queue.clone());
-        let mut policy = set.policy.clone();
+        let mut policy = self.supported(&set.policy);
         policy.exhausted = policy.exhausted.or(match &had {
             Some(queue) => queue.policy.exhausted,
             None => Some(self.exhausted_for(tube)),
@@ -115,6 +117,10 @@ impl Machine {
         self.count_feeder(left, false);
         self.count_feeder(dead_letters.as_ref(), true);
 
+        if before.as_ref().is_none_or(|it| it.history.is_none()) && self.keeps_history(tube) {
+            self.note_gap(tube, self.meta.now);
+        }
+        self.trim_archive(tube);
         if let Some(before) = before {
             if before.rate != set.policy.rate {
                 self.fill_bucket(tube);
@@ -129,6 +135,15 @@ impl Machine {
         self.show_lanes();
         self.offer(tube, out);
         Told::Set { version }
+    }
+
+    /// A policy as the nodes of the current feature level read it.
+    fn supported(&self, policy: &Policy) -> Policy {
+        Policy {
+            history: policy.history.filter(|_| self.at_level_3()),
+            history_bytes: policy.history_bytes.filter(|_| self.at_level_3()),
+            ..policy.clone()
+        }
     }
 
     /// A tube that took jobs without a policy must not begin to lose them.

@@ -64,6 +64,17 @@ impl Machine {
         })
     }
 
+    /// The ID of a queue or plain tube.
+    pub fn tube_id(&self, name: &TubeName) -> Option<TubeId> {
+        self.names.get(name).copied()
+    }
+
+    /// The name of a queue; `None` if it was deleted.
+    pub fn queue_name(&self, tube: TubeId) -> Option<&TubeName> {
+        let tube = self.tubes.get(tube)?;
+        tube.managed.as_ref().map(|_| &tube.name)
+    }
+
     /// Whether this name is a queue.
     pub fn is_queue(&self, name: &TubeName) -> bool {
         self.queue_named(name).is_some()
@@ -127,6 +138,7 @@ impl Machine {
             created: job.created,
             until,
             holder: hold.map(|hold| hold.holder),
+            worker: hold.and_then(|_| self.worker_of(id).cloned()),
             since: hold.map(|hold| hold.since).filter(|since| since.0 > 0),
             priority: job.priority,
             timeout: self.ttr_of(job),

@@ -13,7 +13,10 @@ use super::{
 };
 use crate::{
     Outcome, TubeId,
-    managed::{DedupMode, End, Reason, Refusal, Settle, Settled, Settling, Told},
+    managed::{
+        AttemptOutcome, DedupMode, End, ExitReason, Reason, Refusal, Settle, Settled, Settling,
+        Told,
+    },
 };
 
 /// How a message leaves for good.
@@ -79,6 +82,7 @@ impl Machine {
         if !matches!(item.end, End::Extend(_)) {
             self.meter(tube, bytes);
         }
+        self.record_settlement(item);
         match &item.end {
             End::Done => self.depart(id, Departure::Done),
             End::Fail { delay_ms, error } => {
@@ -121,6 +125,19 @@ impl Machine {
         Settled::Done
     }
 
+    fn record_settlement(&mut self, item: &Settling) {
+        let response = item.response.as_ref();
+        let (outcome, error) = match &item.end {
+            End::Extend(_) => return,
+            End::Done => (AttemptOutcome::Done, None),
+            End::Fail { error, .. } => (AttemptOutcome::Failed, Some(error)),
+            End::Dead { error } => (AttemptOutcome::Rejected, Some(error)),
+            End::Release { .. } => (AttemptOutcome::Released, response.map(|it| &it.error)),
+        };
+        let status = response.and_then(|response| response.status);
+        self.record_response(item.job, outcome, error.map_or("", String::as_str), status);
+    }
+
     /// The tube in which a message of `queue` lies: that queue, or the one that it fell into when it died
     /// there.
     pub(super) fn reachable(&self, queue: TubeId, job: JobId) -> Option<TubeId> {
@@ -133,6 +150,15 @@ impl Machine {
         let Some(tube) = self.jobs.get(id).map(|job| job.tube) else {
             return;
         };
+        let reason = match how {
+            Departure::Done => ExitReason::Done,
+            Departure::Expired => ExitReason::Expired,
+            Departure::Deleted => {
+                self.record_attempt(id, AttemptOutcome::Cancelled);
+                ExitReason::Deleted
+            }
+        };
+        self.record_exit(id, reason);
         self.count(tube, |totals| {
             let count = match how {
                 Departure::Done => &mut totals.done,

@@ -252,6 +252,7 @@ impl Naive {
             | Command::Settle(_)
             | Command::Act(_)
             | Command::ReplaceDocument(_) => panic!("this model has plain tubes alone"),
+            Command::Identify(_) => return Verdict::Silent,
             Command::Undecodable => Answer::Undecodable,
         };
         Verdict::Answer(answer)

@@ -4,6 +4,7 @@ mod callers;
 mod choosing;
 mod cluster_faults;
 mod deleting;
+mod history;
 mod keys;
 mod limits;
 mod memory;
@@ -78,6 +79,7 @@ fn pull(queue: &str, max: u32) -> Pull {
         lease: true,
         request: None,
         only: None,
+        worker: None,
     }
 }
 
@@ -151,6 +153,7 @@ impl Story {
         let settle = Settle {
             tube: name(queue),
             items: vec![Settling {
+                response: None,
                 job: lease.job,
                 attempt: lease.attempt,
                 end,

@@ -5,7 +5,7 @@
 
 use proptest::{collection::vec, option, prelude::*};
 use trellis_queue::{
-    Content, LeaderCommand, Machine, Row,
+    Content, LeaderCommand, Machine, Protocol, Row, WorkerInfo,
     managed::{
         Dedup, DedupMode, DocumentKind, Exhausted, Imported, ImportedDeath, PerKey, Purge, Rate,
         Reason, ReplaceDocument, Request,
@@ -36,7 +36,10 @@ fn policy() -> impl Strategy<Value = Policy> {
         option::of(any::<bool>()),
         prop::bool::weighted(0.1),
     );
-    (limits, keys, ends).prop_map(|(limits, keys, ends)| Policy {
+    let history = (option::weighted(0.7, 1..20_u32), option::of(100..2_000_u64));
+    (limits, keys, ends, history).prop_map(|(limits, keys, ends, history)| Policy {
+        history: history.0.map(Seconds),
+        history_bytes: history.1,
         max_retries: ends.0,
         retry_delay: Seconds(1),
         dead_letter_queue: ends.1,
@@ -166,6 +169,7 @@ fn command() -> impl Strategy<Value = Command> {
     );
     let pull = pull.prop_map(|(tube, max, wait, lease, request, only)| Pull {
         only,
+        worker: (max > 1).then(|| WorkerInfo::at(Protocol::Http, max.to_string())),
         tube,
         max,
         bytes_max: 12,
@@ -178,7 +182,12 @@ fn command() -> impl Strategy<Value = Command> {
         tube,
         items: items
             .into_iter()
-            .map(|(job, attempt, end)| Settling { job, attempt, end })
+            .map(|(job, attempt, end)| Settling {
+                job,
+                attempt,
+                end,
+                response: None,
+            })
             .collect(),
     });
     let action = prop_oneof![
@@ -244,6 +253,10 @@ fn command() -> impl Strategy<Value = Command> {
             delay: Seconds(delay)
         }),
         Just(Command::EndWait),
+        Just(Command::Identify(WorkerInfo::at(
+            Protocol::Beanstalk,
+            "::1".to_owned()
+        ))),
         any::<bool>().prop_map(|lost| Command::CloseSession {
             unseen: Unseen::default(),
             lost
@@ -297,10 +310,50 @@ proptest! {
                 4 => story.leader(LeaderCommand::RecordFault),
                 5..9 => story.leader(LeaderCommand::ConfirmHealth(Timestamp(now))),
                 9 => story.set(Setting::JobsMax(10 + ms / 10)),
+                10 => story.set(Setting::ArchiveBytesMax(ms.saturating_sub(200))),
                 _ => {}
             }
             // `says` asserts the machine's own check after every entry.
             story.says(people[who], command);
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn every_delivery_is_recorded_once_however_it_ends(
+        steps in vec((0..1_500_u64, 0..3_usize, 0..10_u32, command()), 1..120),
+    ) {
+        let (mut story, ann) = cluster();
+        let people = [ann, story.person(), story.person()];
+        let history = Some(Seconds(86_400));
+        for queue in ["a", "b", "c"] {
+            story.queue(ann, queue, Policy { history, ..twice() });
+        }
+        let (mut now, mut recorded) = (0, std::collections::BTreeSet::new());
+        for (ms, who, whim, mut command) in steps {
+            match &mut command {
+                Command::DropQueue(_) => continue,
+                Command::SetQueue(set) => set.policy.history = history,
+                _ => {}
+            }
+            now += ms;
+            story.at_ms(now);
+            match whim {
+                0 => story.leader(LeaderCommand::RecordFault),
+                1 => {
+                    let after = Timestamp(now.saturating_sub(2_000));
+                    story.apply(Content::Leader(vec![LeaderCommand::TakeBack { origin: ann.origin, after }]));
+                }
+                2..4 => story.leader(LeaderCommand::ConfirmHealth(Timestamp(now))),
+                _ => drop(story.says(people[who], command)),
+            }
+            for record in story.records() {
+                let attempt = record.attempt.map(|attempt| (record.job, attempt.number));
+                prop_assert!(attempt.is_none_or(|attempt| recorded.insert(attempt)));
+            }
+            let delivered: u64 = ["a", "b", "c"].map(|queue| story.totals(queue).delivered).iter().sum();
+            prop_assert_eq!(recorded.len() as u64 + story.machine.server().reserved, delivered);
         }
     }
 }

@@ -1,6 +1,6 @@
 use trellis_queue::managed::{
     Act, Action, Before, Dedup, DropQueue, End, Imported, ImportedDeath, Message, Phase, Pull,
-    Purge, ReplaceDocument, Request, Send, SetQueue, Settle, Settling,
+    Purge, ReplaceDocument, Request, Send, SetQueue, Settle, Settling, WebhookResponse,
 };
 use trellis_types::{JobId, Priority, Seconds};
 
@@ -9,7 +9,7 @@ use super::{
     row::{reason, reason_of},
     words,
 };
-use crate::pb;
+use crate::{pb, queue::worker};
 
 impl From<&SetQueue> for pb::SetQueue {
     fn from(set: &SetQueue) -> Self {
@@ -186,6 +186,7 @@ impl From<&Pull> for pb::PullMessages {
             lease: pull.lease,
             request: pull.request.map(Into::into),
             only: pull.only.map(|job| job.0),
+            worker: pull.worker.as_deref().map(worker::encode),
         }
     }
 }
@@ -200,6 +201,7 @@ pub(in super::super) fn pull(pull: pb::PullMessages) -> Option<Pull> {
         lease: pull.lease,
         request: request(pull.request),
         only: pull.only.map(JobId),
+        worker: pull.worker.and_then(worker::decode),
     })
 }
 
@@ -209,6 +211,13 @@ impl From<&Settle> for pb::SettleMessages {
             job: item.job.0,
             attempt: item.attempt,
             end: Some(end(&item.end)),
+            response: item
+                .response
+                .as_ref()
+                .map(|it| pb::settle_messages::WebhookResponse {
+                    status: it.status.map(u32::from),
+                    error: it.error.clone(),
+                }),
         };
         Self {
             tube: name_bytes(&settle.tube),
@@ -264,6 +273,10 @@ pub(in super::super) fn settle(settle: pb::SettleMessages) -> Option<Settle> {
             job: JobId(item.job),
             attempt: item.attempt,
             end: end(item.end?)?,
+            response: item.response.map(|it| WebhookResponse {
+                status: it.status.and_then(|status| status.try_into().ok()),
+                error: it.error,
+            }),
         })
     };
     Some(Settle {

@@ -16,11 +16,11 @@ pub(super) use row::{
     attributes_row, counters_row, document_row, history_row, lane_row, memo_row, queue_row, terms,
 };
 
-fn name(raw: &[u8]) -> Option<TubeName> {
+pub(super) fn name(raw: &[u8]) -> Option<TubeName> {
     TubeName::parse(raw).ok()
 }
 
-fn name_bytes(name: &TubeName) -> bytes::Bytes {
+pub(super) fn name_bytes(name: &TubeName) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(name.as_str().as_bytes())
 }
 
@@ -33,7 +33,7 @@ fn words(hash: &pb::Hash) -> [u64; 2] {
     [hash.first, hash.second]
 }
 
-fn labels(labels: &[(String, String)]) -> Vec<pb::Label> {
+pub(super) fn labels(labels: &[(String, String)]) -> Vec<pb::Label> {
     let label = |(name, value): &(String, String)| pb::Label {
         name: name.clone(),
         value: value.clone(),
@@ -41,7 +41,7 @@ fn labels(labels: &[(String, String)]) -> Vec<pb::Label> {
     labels.iter().map(label).collect()
 }
 
-fn pairs(labels: Vec<pb::Label>) -> Vec<(String, String)> {
+pub(super) fn pairs(labels: Vec<pb::Label>) -> Vec<(String, String)> {
     let pair = |label: pb::Label| (label.name, label.value);
     labels.into_iter().map(pair).collect()
 }
@@ -130,6 +130,8 @@ impl From<&Policy> for pb::Policy {
             key_ordered: policy.per_key.ordered,
             key_fair: policy.per_key.fair,
             closed: policy.closed,
+            history: policy.history.map(|age| age.0),
+            history_bytes: policy.history_bytes,
         }
     }
 }
@@ -166,5 +168,7 @@ fn policy(policy: pb::Policy) -> Option<Policy> {
             fair: policy.key_fair,
         },
         closed: policy.closed,
+        history: policy.history.map(Seconds),
+        history_bytes: policy.history_bytes,
     })
 }

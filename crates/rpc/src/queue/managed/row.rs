@@ -9,7 +9,7 @@ use trellis_queue::{
 use trellis_types::{ConnectionId, JobId, NodeId, OriginId, Run, Seconds, SessionId, Timestamp};
 
 use super::{hash, kind, kind_of, labels, mode, mode_of, name, name_bytes, pairs, policy, words};
-use crate::pb;
+use crate::{pb, queue::worker};
 
 impl From<&QueueRow> for pb::QueueRow {
     fn from(row: &QueueRow) -> Self {
@@ -83,6 +83,7 @@ impl From<&CountersRow> for pb::CountersRow {
             empty_until: row.counters.bucket.empty_until.0,
             retain_at: row.counters.retain_at.0,
             unkeyed_turn: row.counters.unkeyed_turn,
+            history_since: row.counters.history_since.0,
         }
     }
 }
@@ -99,6 +100,7 @@ pub(in super::super) fn counters_row(row: &pb::CountersRow) -> CountersRow {
             },
             retain_at: Timestamp(row.retain_at),
             unkeyed_turn: row.unkeyed_turn,
+            history_since: Timestamp(row.history_since),
         },
     }
 }
@@ -321,6 +323,7 @@ impl From<&PullTerms> for pb::PullTerms {
             lease: terms.lease,
             memo: terms.memo.map(hash),
             fingerprint: terms.fingerprint,
+            worker: terms.worker.as_deref().map(worker::encode),
         }
     }
 }
@@ -333,5 +336,6 @@ pub(in super::super) fn terms(terms: pb::PullTerms) -> PullTerms {
         lease: terms.lease,
         memo: terms.memo.as_ref().map(words),
         fingerprint: terms.fingerprint,
+        worker: terms.worker.and_then(worker::decode),
     }
 }

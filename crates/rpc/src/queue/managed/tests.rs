@@ -127,6 +127,10 @@ fn commands() -> Vec<Command> {
         set("mail", policy()),
         Command::Send(Box::new(send())),
         Command::Pull(Box::new(Pull {
+            worker: Some(trellis_queue::WorkerInfo::at(
+                trellis_queue::Protocol::Http,
+                "10.0.0.1".to_owned(),
+            )),
             tube: name("mail"),
             max: 1,
             bytes_max: 2,
@@ -141,6 +145,10 @@ fn commands() -> Vec<Command> {
             items: ends
                 .into_iter()
                 .map(|end| Settling {
+                    response: Some(trellis_queue::managed::WebhookResponse {
+                        status: Some(503),
+                        error: "HTTP 503".to_owned(),
+                    }),
                     job: JobId(1),
                     attempt: 9,
                     end,

@@ -1,7 +1,8 @@
-//! M1 to M9: the rules of managed queues, checked scenario by scenario.
+//! M1 to M10: the rules of managed queues, checked scenario by scenario.
 
 mod accounting;
 mod blame;
+mod history;
 mod order;
 mod timing;
 mod trace;
@@ -29,6 +30,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
             results.extend([
                 blame::at_most(&trace, coverage),
                 blame::at_least(&trace, coverage),
+                history::check(&trace, coverage),
                 order::check(&trace, coverage),
                 timing::leases(&trace),
                 timing::retention(&trace),

@@ -22,6 +22,7 @@ use trellis_checker::{
 
 use super::{
     Place, Shared,
+    history::Observation,
     http::{Request, Response},
 };
 
@@ -39,8 +40,7 @@ pub(super) struct Context<P> {
     pub(super) replaced: AtomicBool,
     nodes: usize,
     turn: AtomicUsize,
-    /// The message of each delivery so far.
-    deliveries: Mutex<Vec<Option<usize>>>,
+    deliveries: Mutex<Vec<Observation>>,
 }
 
 /// A delivery and what the scenario wants done with it.
@@ -94,7 +94,7 @@ impl<P: Place> Context<P> {
         self.turn.fetch_add(1, Ordering::Relaxed) % self.nodes
     }
 
-    fn deliveries(&self) -> MutexGuard<'_, Vec<Option<usize>>> {
+    fn deliveries(&self) -> MutexGuard<'_, Vec<Observation>> {
         self.deliveries
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -102,16 +102,41 @@ impl<P: Place> Context<P> {
 
     /// The messages that were delivered at least once.
     pub(super) fn tried(&self) -> BTreeSet<usize> {
-        self.deliveries().iter().flatten().copied().collect()
+        self.deliveries()
+            .iter()
+            .filter_map(|it| it.message)
+            .collect()
+    }
+
+    pub(super) fn observations(&self) -> Vec<Observation> {
+        self.deliveries().clone()
+    }
+
+    /// For how long the scenario's queues keep history: most for the whole run, some briefly, some not at all.
+    pub(super) fn history_s(&self) -> Option<u32> {
+        match self.number % 7 {
+            _ if self.level < 3 => None,
+            3 => None,
+            5 => Some(3),
+            _ => Some(3_600),
+        }
     }
 
     pub(super) fn delivered(&self, delivery: Delivery) -> Task {
         let message = self.scenario.message_of(&delivery.body);
         // Recorded under the lock, because the order of the records numbers the deliveries.
         let mut deliveries = self.deliveries();
-        self.record(Event::Delivered(delivery));
-        let earlier = deliveries.iter().filter(|other| **other == message).count();
-        deliveries.push(message);
+        self.record(Event::Delivered(delivery.clone()));
+        let earlier = deliveries
+            .iter()
+            .filter(|other| other.message == message)
+            .count();
+        deliveries.push(Observation {
+            message,
+            delivery,
+            action: None,
+            is_confirmed: false,
+        });
         let plan = message
             .map(|message| self.scenario.messages[message].clone())
             .unwrap_or_default();
@@ -127,6 +152,7 @@ impl<P: Place> Context<P> {
     }
 
     pub(super) fn handled(&self, task: &Task, action: Action) {
+        self.deliveries()[task.delivery].action = Some(action);
         self.record(Event::Handled {
             delivery: task.delivery,
             action,
@@ -134,6 +160,7 @@ impl<P: Place> Context<P> {
     }
 
     pub(super) fn confirmed(&self, task: &Task) {
+        self.deliveries()[task.delivery].is_confirmed = true;
         self.record(Event::Confirmed {
             delivery: task.delivery,
         });

@@ -2,6 +2,7 @@
 
 mod callers;
 mod context;
+mod history;
 mod http;
 mod operator;
 mod producer;

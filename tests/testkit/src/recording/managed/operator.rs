@@ -18,6 +18,7 @@ use trellis_checker::{
 use super::{
     Place, callers,
     context::Context,
+    history,
     http::{Request, Response, messages, number},
     producer, receiver, workers,
 };
@@ -68,6 +69,9 @@ pub(super) async fn play<P: Place>(context: &Arc<Context<P>>) -> Result<(), Stri
         }
         if operator.drain().await? {
             operator.audit().await?;
+            if context.history_s().is_some() {
+                history::compare(context).await?;
+            }
         }
         operator.delete(&scenario.queue).await?;
     }
@@ -81,8 +85,12 @@ pub(super) async fn play<P: Place>(context: &Arc<Context<P>>) -> Result<(), Stri
 impl<P: Place> Operator<'_, P> {
     async fn create(&self, queue: &str, settings: &Value) -> Result<(), String> {
         let request = Request::queue("PUT", queue, "").header("if-none-match", "*");
+        let mut settings = settings.clone();
+        if let Some(seconds) = self.context.history_s() {
+            settings["history_s"] = seconds.into();
+        }
         self.context
-            .expect(request.json(settings), &["conflict"])
+            .expect(request.json(&settings), &["conflict"])
             .await
             .map(drop)
     }

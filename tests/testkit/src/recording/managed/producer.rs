@@ -16,6 +16,7 @@ use trellis_wire::beanstalk;
 use super::{
     Place,
     context::{Context, PATIENCE},
+    history::IMPORTED_ATTEMPTS,
     http::Request,
 };
 use crate::recording::connection::Connection;
@@ -70,7 +71,7 @@ async fn import<P: Place>(context: &Context<P>, message: usize) -> Result<(), St
         "body_base64": STANDARD.encode(scenario.body(message)),
         "priority": plan.priority,
         "delay_ms": plan.delay_s * 1_000,
-        "attempt": 2,
+        "attempt": IMPORTED_ATTEMPTS,
         "labels": {"origin": "import"},
     });
     if let Some(key) = plan.key {

@@ -23,6 +23,7 @@ use trellis_wire::beanstalk::{self, Reply};
 use super::{
     Place,
     context::{Context, PATIENCE, RETRY_PAUSE, Task},
+    history::WORKER_NAME,
     http::{Request, messages, number},
     websocket::WebSocket,
 };
@@ -80,7 +81,9 @@ async fn pull<P: Place>(context: &Arc<Context<P>>, mut node: usize, session: usi
     if let Some(seconds) = timeout_s {
         form["timeout_s"] = seconds.into();
     }
-    let mut request = Request::queue("POST", &context.scenario.queue, "/pull").json(&form);
+    let mut request = Request::queue("POST", &context.scenario.queue, "/pull")
+        .json(&form)
+        .header("trellis-worker", WORKER_NAME);
     let idempotent = session.is_multiple_of(2);
     if idempotent {
         request = request.header("idempotency-key", &context.name(session));

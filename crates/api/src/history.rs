@@ -1,0 +1,253 @@
+//! Message history: timelines, and searches across all states.
+
+use serde::{Deserialize, Serialize};
+use trellis_queue::managed;
+use trellis_types::JobId;
+use utoipa::ToSchema;
+
+use crate::{
+    error::Problem,
+    fields::{check_length, message_id, parse_id},
+    messages::{Message, MessageState},
+    operation::QueryParams,
+    search::MessageQuery,
+    workers::Worker,
+};
+
+/// The longest text that a search looks for.
+const TEXT_BYTES_MAX: usize = 1_000;
+
+/// What happened to a message.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Timeline {
+    /// The message ID.
+    pub id: String,
+    /// Whether its current or final state is known.
+    pub status: TimelineStatus,
+    /// The same as a sentence.
+    pub summary: String,
+    /// Its current state, or the last one that history has. Omitted if there is neither.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Message, required = false)]
+    pub message: Option<Message>,
+    /// Up to 1,000 of its latest deliveries that have ended, oldest first.
+    pub attempts: Vec<Attempt>,
+    /// The number of ended deliveries that are not in `attempts`.
+    pub missing_attempts: u32,
+    /// Each time that it left a queue, oldest first.
+    pub exits: Vec<Exit>,
+}
+
+/// Whether the current or final state of a message is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TimelineStatus {
+    /// It is in a queue or plain tube.
+    Live,
+    /// It no longer exists, and history has its end.
+    Finished,
+    /// History does not have its end, or the token may not read its queue.
+    Gap,
+}
+
+/// A delivery that has ended.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Attempt {
+    /// Counts the deliveries of the message from 1.
+    pub number: u32,
+    /// The queue that delivered it.
+    pub queue: String,
+    /// When it began.
+    #[schema(format = DateTime)]
+    pub started_at: String,
+    /// How long it took.
+    pub duration_ms: u64,
+    /// How it ended.
+    pub outcome: AttemptOutcome,
+    /// Who had the message. Omitted if that is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Worker, required = false)]
+    pub worker: Option<Worker>,
+    /// The error, if one was reported.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schema(required = false)]
+    pub error: String,
+    /// The status with which a webhook receiver responded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u16, required = false)]
+    pub http_status: Option<u16>,
+}
+
+/// How a delivery ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AttemptOutcome {
+    /// The worker acknowledged the message.
+    Done,
+    /// The worker reported a failure.
+    Failed,
+    /// The worker rejected the message.
+    Rejected,
+    /// The message was returned without counting a failure.
+    Released,
+    /// The worker buried the message.
+    Buried,
+    /// The worker did not settle the message in time.
+    TimedOut,
+    /// The worker's connection broke.
+    Disconnected,
+    /// A fault of the cluster ended it.
+    Interrupted,
+    /// The message never reached the worker.
+    Undelivered,
+    /// An operator deleted the message.
+    Cancelled,
+}
+
+impl From<managed::AttemptOutcome> for AttemptOutcome {
+    fn from(outcome: managed::AttemptOutcome) -> Self {
+        use managed::AttemptOutcome as Stored;
+
+        match outcome {
+            Stored::Done => Self::Done,
+            Stored::Failed => Self::Failed,
+            Stored::Rejected => Self::Rejected,
+            Stored::Released => Self::Released,
+            Stored::Buried => Self::Buried,
+            Stored::TimedOut => Self::TimedOut,
+            Stored::Disconnected => Self::Disconnected,
+            Stored::Interrupted => Self::Interrupted,
+            Stored::Undelivered => Self::Undelivered,
+            Stored::Cancelled => Self::Cancelled,
+        }
+    }
+}
+
+/// How and when a message left a queue.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Exit {
+    /// The queue.
+    pub queue: String,
+    /// When it left.
+    #[schema(format = DateTime)]
+    pub at: String,
+    /// How it left.
+    pub outcome: ExitOutcome,
+    /// Its deliveries until then.
+    pub attempts: u32,
+    /// The queue or tube to which it moved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub moved_to: Option<String>,
+    /// Whether history has the body.
+    pub has_body: bool,
+}
+
+/// How a message left a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ExitOutcome {
+    /// A worker acknowledged it.
+    Done,
+    /// It failed for the last time and was discarded.
+    Dropped,
+    /// It exceeded the retention period.
+    Expired,
+    /// An operator deleted it.
+    Deleted,
+    /// It went to another queue, as a dead letter or by an operator's action.
+    Moved,
+}
+
+/// A page of search results.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SearchResults {
+    /// Messages that are in the queue, by state; then finished ones, roughly the newest first.
+    pub messages: Vec<Message>,
+    /// The `cursor` of the next page. Omitted on the last page. An empty page need not be the last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub next: Option<String>,
+    /// The number of messages and history records examined.
+    pub examined: usize,
+    /// Which finished messages a search can find.
+    pub history: Coverage,
+}
+
+/// The part of a queue's past that its history covers.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Coverage {
+    /// Every message that finished after this time is kept. Omitted if the queue keeps no history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false, format = DateTime)]
+    pub complete_since: Option<String>,
+    /// The size of the history, which `history_bytes` limits.
+    pub bytes: u64,
+    /// Whether recording is suspended for lack of disk space.
+    pub suspended: bool,
+    /// The same as a sentence.
+    pub summary: String,
+}
+
+/// The query of a search.
+#[derive(Clone, Debug, Default)]
+pub struct SearchQuery {
+    /// Only this message.
+    pub id: Option<JobId>,
+    /// Text that the body contains.
+    pub text: Option<String>,
+    /// Only finished messages. Excludes `list.state`.
+    pub only_finished: bool,
+    /// The parameters that a search shares with a list. Without a state, all states are searched.
+    pub list: MessageQuery,
+}
+
+impl SearchQuery {
+    /// Whether messages in this state are searched.
+    pub fn includes(&self, state: MessageState) -> bool {
+        !self.only_finished && self.list.state.is_none_or(|only| only == state)
+    }
+}
+
+impl QueryParams for SearchQuery {
+    fn encode(&self) -> String {
+        let own = (
+            ("id", self.id.map(message_id)),
+            ("text", &self.text),
+            ("state", self.only_finished.then_some("finished")),
+        );
+        let own = serde_urlencoded::to_string(own).unwrap_or_default();
+        let parts = [own, self.list.encode()].into_iter();
+        let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
+        parts.join("&")
+    }
+
+    fn decode(query: &str) -> Result<Self, Problem> {
+        let (mut search, mut shared) = (Self::default(), Vec::new());
+        let mut state = None;
+        for (name, value) in Vec::<(String, String)>::decode(query)? {
+            match name.as_str() {
+                "id" => search.id = Some(parse_id("id", &value)?),
+                "text" => {
+                    check_length("text", &value, 1..=TEXT_BYTES_MAX)?;
+                    search.text = Some(value);
+                }
+                "state" => state = Some(value),
+                _ => shared.push((name, value)),
+            }
+        }
+        search.list = MessageQuery::decode(&shared.encode())?;
+        match state.as_deref() {
+            None => {}
+            Some("finished") => search.only_finished = true,
+            Some(state) => {
+                let detail = format!(
+                    "invalid state {state:?}; expected ready, delayed, in_flight, dead or finished"
+                );
+                let parsed = serde_json::from_value(state.into());
+                search.list.state = parsed.map_err(|_| Problem::malformed("state", detail))?;
+            }
+        }
+        Ok(search)
+    }
+}

@@ -1,0 +1,58 @@
+//! `trellis queues stats --range`
+
+use trellis_api::{
+    Operation as _,
+    routes::ShowHistory,
+    stats::{Counts, Range, Series, SeriesQuery},
+};
+
+use crate::{args::CommonArgs, client::queue_name, exit::Failure, output::table::aligned};
+
+pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(), Failure> {
+    let query = SeriesQuery { range: Some(range) };
+    let request = ShowHistory::request(queue_name(queue)?, ()).with_query(query);
+    common.print(&common.connect()?.call(&request)?, format_series)
+}
+
+/// Omits idle steps, since a week has 168 steps.
+fn format_series(series: Series) -> String {
+    let row = |first: &str, counts: [u64; 6]| -> [String; 7] {
+        std::array::from_fn(|column| match column {
+            0 => first.to_owned(),
+            _ => counts[column - 1].to_string(),
+        })
+    };
+    let step = if series.step_s < 3_600 {
+        "minute"
+    } else {
+        "hour"
+    };
+    let header = [
+        step,
+        "sent",
+        "delivered",
+        "done",
+        "failed",
+        "died",
+        "expired",
+    ];
+    let (mut rows, mut totals) = (vec![header.map(str::to_owned)], [0; 6]);
+    for step in &series.steps {
+        let Counts {
+            sent,
+            delivered,
+            done,
+            failed,
+            died,
+            expired,
+            ..
+        } = step.counts;
+        let counts = [sent, delivered, done, failed, died, expired];
+        if counts != [0; 6] {
+            rows.push(row(&step.at, counts));
+            totals = std::array::from_fn(|column| totals[column] + counts[column]);
+        }
+    }
+    rows.push(row("total", totals));
+    aligned(&rows)
+}

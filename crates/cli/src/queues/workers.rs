@@ -1,0 +1,85 @@
+//! `trellis queues workers`
+
+use std::iter::once;
+
+use serde_json::json;
+use trellis_api::{
+    Operation as _,
+    routes::ListWorkers,
+    workers::{ActiveWorker, Protocol, Worker, WorkerQuery, Workers},
+};
+
+use crate::{
+    args::CommonArgs,
+    exit::Failure,
+    output::{milliseconds, one_line, table::aligned, value_text},
+};
+
+/// The most messages that are named in a row.
+const MESSAGES_SHOWN: usize = 3;
+
+pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Result<(), Failure> {
+    let limit = Some(limit as usize);
+    let request = ListWorkers::request((), ()).with_query(WorkerQuery { queue, limit });
+    common.print(&common.connect()?.call(&request)?, |found: Workers| {
+        if found.workers.is_empty() {
+            return "no worker holds or awaits a message\n".to_owned();
+        }
+        let header = [
+            "address",
+            "name",
+            "token",
+            "protocol",
+            "queues",
+            "waiting",
+            "in flight",
+            "holds",
+        ];
+        let rows = once(header.map(str::to_owned)).chain(found.workers.iter().map(row));
+        let more = match found.more {
+            true => "the list is incomplete: name a queue, or raise --limit\n",
+            false => "",
+        };
+        aligned(&rows.collect::<Vec<_>>()) + more
+    })
+}
+
+fn row(active: &ActiveWorker) -> [String; 8] {
+    let or_dash = |text: &str| {
+        if text.is_empty() {
+            "-".to_owned()
+        } else {
+            one_line(text)
+        }
+    };
+    let messages = active.messages.iter().take(MESSAGES_SHOWN);
+    let messages = messages.map(|it| format!("{} for {}", it.id, milliseconds(it.running_ms)));
+    let rest = (active.in_flight > MESSAGES_SHOWN as u64).then(|| "…".to_owned());
+    [
+        or_dash(&active.worker.address),
+        or_dash(&active.worker.name),
+        or_dash(&active.worker.token),
+        value_text(&json!(active.worker.protocol)),
+        active.queues.join(","),
+        active.waiting.to_string(),
+        active.in_flight.to_string(),
+        or_dash(&messages.chain(rest).collect::<Vec<_>>().join(", ")),
+    ]
+}
+
+/// `mailer-1 at 10.0.0.5, token mail`
+pub(super) fn describe(worker: &Worker) -> String {
+    let address = match (worker.protocol, worker.address.as_str()) {
+        (Protocol::Webhook, host) => format!("webhook {host}"),
+        (_, "") => "an unknown address".to_owned(),
+        (_, address) => address.to_owned(),
+    };
+    let mut text = match worker.name.as_str() {
+        "" => address,
+        name => format!("{name} at {address}"),
+    };
+    if !worker.token.is_empty() {
+        text += &format!(", token {}", worker.token);
+    }
+    one_line(&text)
+}

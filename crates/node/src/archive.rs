@@ -1,0 +1,135 @@
+//! Reads the records of message history (docs/adr/0019). All methods may block.
+
+use std::io;
+
+use bytes::Bytes;
+use trellis_consensus::Archive;
+use trellis_queue::{
+    Machine,
+    managed::{ExitReason, Record},
+};
+pub use trellis_rpc::queue::archive::{RecordId, Term};
+use trellis_rpc::queue::archive::{decode, key};
+use trellis_types::JobId;
+
+use crate::Core;
+
+/// Message IDs start at 1, so this sorts after all records.
+const END: RecordId = RecordId::first_of(JobId(0));
+
+/// The history of this node's group.
+pub struct ArchiveReader(Box<dyn Archive>);
+
+/// A record as it was read.
+#[derive(Clone, Debug)]
+pub struct StoredRecord {
+    /// The number of its segment.
+    pub segment: u64,
+    /// Its position in that segment.
+    pub position: u64,
+    /// The record.
+    pub record: Record,
+    /// Empty unless the record keeps a body.
+    pub body: Bytes,
+}
+
+impl StoredRecord {
+    /// Whether the message ceased to exist with this record.
+    pub fn is_final(&self) -> bool {
+        let exit = self.record.exit.as_ref();
+        exit.is_some_and(|exit| !matches!(exit.reason, ExitReason::Moved(_)))
+    }
+
+    /// Orders the records of a queue by time.
+    pub fn rank(&self) -> (u64, u64) {
+        (self.segment, self.position)
+    }
+}
+
+impl Core {
+    /// Reads the state between two entries, and returns a reader of all records up to that point. Returns `None` if
+    /// this node is not running.
+    pub async fn look_with_archive<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Machine) -> R + Send + 'static,
+    ) -> Option<(R, ArchiveReader)> {
+        let bodies = self.0.bodies.clone();
+        let both = move |machine: &Machine| (look(machine), ArchiveReader(bodies.archive(machine)));
+        self.0.consensus()?.between_entries(both).await
+    }
+}
+
+impl ArchiveReader {
+    /// Visits the records of a segment from `from` on, highest message ID first, until `visit` returns false. With a
+    /// term, it visits only the exits that are indexed under it.
+    ///
+    /// # Errors
+    ///
+    /// The records cannot be read.
+    pub fn scan(
+        &self,
+        segment: u64,
+        term: Option<Term>,
+        from: RecordId,
+        visit: &mut dyn FnMut(StoredRecord) -> bool,
+    ) -> io::Result<()> {
+        self.scan_range(segment, term, (from, END), visit)
+    }
+
+    /// Visits the records of one message in a segment, newest first, until `visit` returns false.
+    ///
+    /// # Errors
+    ///
+    /// The records cannot be read.
+    pub fn scan_message(
+        &self,
+        segment: u64,
+        job: JobId,
+        visit: &mut dyn FnMut(StoredRecord) -> bool,
+    ) -> io::Result<()> {
+        self.scan_range(segment, None, (RecordId::first_of(job), after(job)), visit)
+    }
+
+    fn scan_range(
+        &self,
+        segment: u64,
+        term: Option<Term>,
+        (from, to): (RecordId, RecordId),
+        visit: &mut dyn FnMut(StoredRecord) -> bool,
+    ) -> io::Result<()> {
+        let mut read = |key: &[u8], value: &[u8]| {
+            let id = RecordId::of_key(key).ok_or(io::ErrorKind::InvalidData)?;
+            let mut wants_more = true;
+            if term.is_some() {
+                self.scan_range(segment, None, (id, after(id.job)), &mut |found| {
+                    wants_more = visit(found);
+                    false
+                })?;
+            } else {
+                let (record, body) = decode(id.job, value).map_err(io::Error::other)?;
+                wants_more = visit(StoredRecord {
+                    segment,
+                    position: id.position,
+                    record,
+                    body,
+                });
+            }
+            Ok(wants_more)
+        };
+        let mut result: io::Result<bool> = Ok(true);
+        let keys = key(segment, term, from)..key(segment, term, to);
+        if keys.is_empty() {
+            return Ok(());
+        }
+        self.0.scan(keys, &mut |key, value| {
+            result = read(key, value);
+            matches!(result, Ok(true))
+        })?;
+        result.map(drop)
+    }
+}
+
+/// Sorts after all records of a message.
+fn after(job: JobId) -> RecordId {
+    RecordId::first_of(JobId(job.0.saturating_sub(1)))
+}

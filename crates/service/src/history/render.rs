@@ -1,0 +1,112 @@
+//! Converts history records to API types.
+
+use trellis_api::{
+    history::{self, Coverage, ExitOutcome},
+    messages::{Encoding, Message},
+};
+use trellis_node::StoredRecord;
+use trellis_queue::managed::{ArchiveView, Attempt, Exit, ExitReason, MessageView, Phase, Record};
+use trellis_types::{Seconds, Timestamp, TubeName};
+
+use crate::{calendar::Calendar, messages::render};
+
+/// A finished message in the form that filters take. Its phase has no meaning.
+pub(super) fn view(queue: &TubeName, record: &Record, exit: &Exit) -> MessageView {
+    MessageView {
+        job: record.job,
+        queue: queue.clone(),
+        phase: Phase::Dead,
+        created: exit.created,
+        until: None,
+        holder: None,
+        worker: None,
+        since: None,
+        priority: exit.priority,
+        timeout: Seconds(0),
+        attempt: exit.attempts,
+        failures: exit.failures,
+        error: exit.error.clone(),
+        key: exit.key.clone(),
+        labels: exit.labels.clone(),
+        death: None,
+        body_bytes: exit.body_bytes,
+    }
+}
+
+/// The message of a record that has an exit. With an encoding, it has the body if that was kept.
+pub(super) fn message(
+    queue: &TubeName,
+    stored: &StoredRecord,
+    encoding: Option<Encoding>,
+    now: Timestamp,
+) -> Option<Message> {
+    let (record, left) = (&stored.record, stored.record.exit.as_ref()?);
+    let mut message = Message {
+        state: None,
+        finished: exit(queue, record, now),
+        ..render::message(&view(queue, record, left), None, now)
+    };
+    if let Some(encoding) = encoding.filter(|_| left.keeps_body) {
+        message.set_body(&stored.body, encoding);
+    }
+    Some(message)
+}
+
+pub(super) fn exit(queue: &TubeName, record: &Record, now: Timestamp) -> Option<history::Exit> {
+    let exit = record.exit.as_ref()?;
+    let (outcome, moved_to) = match &exit.reason {
+        ExitReason::Done => (ExitOutcome::Done, None),
+        ExitReason::Dropped => (ExitOutcome::Dropped, None),
+        ExitReason::Expired => (ExitOutcome::Expired, None),
+        ExitReason::Deleted => (ExitOutcome::Deleted, None),
+        ExitReason::Moved(target) => (ExitOutcome::Moved, Some(target.to_string())),
+    };
+    Some(history::Exit {
+        queue: queue.to_string(),
+        at: Calendar::at(now).text(record.at),
+        outcome,
+        attempts: exit.attempts,
+        moved_to,
+        has_body: exit.keeps_body,
+    })
+}
+
+pub(super) fn attempt(
+    queue: &TubeName,
+    attempt: &Attempt,
+    ended: Timestamp,
+    now: Timestamp,
+) -> history::Attempt {
+    history::Attempt {
+        number: attempt.number,
+        queue: queue.to_string(),
+        started_at: Calendar::at(now).text(attempt.started),
+        duration_ms: ended.ms_since(attempt.started),
+        outcome: attempt.outcome.into(),
+        worker: attempt.worker.as_deref().map(Into::into),
+        error: attempt.error.clone(),
+        http_status: attempt.http_status,
+    }
+}
+
+pub(super) fn coverage(queue: &TubeName, archive: Option<ArchiveView>, now: Timestamp) -> Coverage {
+    let since = archive.map(|archive| Calendar::at(now).text(archive.complete_since));
+    let suspended = archive.is_some_and(|archive| archive.is_suspended);
+    let summary = match &since {
+        None => format!(
+            "{queue} keeps no history, so finished messages cannot be found; `trellis queues set {queue} --history 24h` enables it"
+        ),
+        Some(_) if suspended => format!(
+            "the history of {queue} is suspended for lack of disk space, so finished messages are not kept"
+        ),
+        Some(since) => format!(
+            "the history of {queue} is complete since {since}; messages that finished before then are not kept"
+        ),
+    };
+    Coverage {
+        complete_since: since,
+        bytes: archive.map_or(0, |archive| archive.bytes),
+        suspended,
+        summary,
+    }
+}

@@ -1,0 +1,93 @@
+//! Sending a finished message again.
+
+use std::io;
+
+use trellis_api::{
+    Code, Problem, Request,
+    fields::{message_id, parse_id},
+    routes,
+    send::SentMessages,
+};
+use trellis_node::{ArchiveReader, StoredRecord};
+use trellis_queue::managed::{Message, Order, Segment, Send};
+use trellis_types::JobId;
+
+use super::{render::coverage, timeline::was_assigned};
+use crate::{context::Context, idempotency::request_id, local::StateView, messages::send::respond};
+
+pub(crate) async fn resend(
+    cx: &Context<'_>,
+    request: Request<routes::ResendMessage>,
+) -> Result<SentMessages, Problem> {
+    let (queue, id) = request.path;
+    let job = parse_id("id", &id)?;
+    let id = message_id(job);
+    let request = request_id(cx, "resend", id.as_bytes())?;
+    let name = queue.clone();
+    let look = move |replica: &StateView<'_>| {
+        let (machine, id) = (replica.machine, message_id(job));
+        if machine.queue(&name, replica.now).is_none() {
+            return Err(Problem::no_queue(name.as_str()));
+        }
+        if !was_assigned(machine, job) {
+            let detail = format!("no message has had the ID {id}");
+            return Err(Problem::new(Code::MessageNotFound, detail));
+        }
+        if machine.message(job).is_some_and(|it| it.belongs_to(&name)) {
+            let detail = format!("{id} has not finished; retry it instead of sending a copy");
+            return Err(Problem::new(Code::NotKept, detail));
+        }
+        let coverage = coverage(&name, machine.archive(&name), replica.now);
+        Ok((machine.segments_of(&name), coverage.summary))
+    };
+    let read = move |state: Result<(Vec<_>, String), Problem>, reader: &ArchiveReader| match state {
+        Ok((segments, coverage)) => Ok(Ok((last_exit(reader, &segments, job)?, coverage))),
+        Err(problem) => Ok(Err(problem)),
+    };
+    let (stored, coverage) = cx.local.read_history(look, read).await??;
+    let Some((exit, body)) = stored.and_then(|it| Some((it.record.exit?, it.body))) else {
+        let detail = format!("{id} is not in the history of {queue}: {coverage}");
+        return Err(Problem::new(Code::NotKept, detail));
+    };
+    if !exit.keeps_body {
+        let detail = format!(
+            "the body of {id} was not kept, because it was too large or part of a mass deletion"
+        );
+        return Err(Problem::new(Code::NotKept, detail));
+    }
+    let message = Message {
+        body,
+        priority: exit.priority,
+        delay_ms: 0,
+        order: Order::Own,
+        key: exit.key,
+        labels: exit.labels,
+        dedup: None,
+        imported: None,
+    };
+    let send = Send {
+        tube: queue.clone(),
+        request,
+        messages: vec![message],
+    };
+    respond(cx.local, &queue, &cx.local.execute(send).await?)
+}
+
+/// The record with which a message last left the queue of these segments.
+pub(super) fn last_exit(
+    reader: &ArchiveReader,
+    segments: &[(u64, Segment)],
+    job: JobId,
+) -> io::Result<Option<StoredRecord>> {
+    let mut found = None;
+    for (number, _) in segments.iter().rev().filter(|(_, it)| it.covers(job)) {
+        reader.scan_message(*number, job, &mut |stored| {
+            found = Some(stored).filter(|it| it.record.exit.is_some());
+            found.is_none()
+        })?;
+        if found.is_some() {
+            break;
+        }
+    }
+    Ok(found)
+}

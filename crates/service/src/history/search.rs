@@ -1,0 +1,360 @@
+//! Searching a queue: first its messages in each state, then its history.
+
+use std::{fmt, io, str::FromStr, sync::Arc};
+
+use memchr::memmem;
+use trellis_api::{
+    Problem, Request,
+    history::{SearchQuery, SearchResults},
+    messages::{Message, MessageState},
+    routes,
+    search::PAGE_SIZE_MAX,
+};
+use trellis_node::{ArchiveReader, Owed, RecordId, StoredRecord, Term};
+use trellis_queue::managed::{MessageView, Segment};
+use trellis_types::{JobId, Timestamp, TubeName};
+
+use super::{render, resend::last_exit};
+use crate::{
+    context::Context,
+    local::{LocalQueues, StateView},
+    messages::{
+        self,
+        browse::SHORT_BODY_BYTES_MAX,
+        render::read_body,
+        search::{EXAMINED_MAX, Position, search as search_state},
+    },
+};
+
+const STATES: [MessageState; 4] = [
+    MessageState::InFlight,
+    MessageState::Ready,
+    MessageState::Delayed,
+    MessageState::Dead,
+];
+
+/// One request ends after it has examined this many messages and records, or read this many bytes of bodies.
+const REQUEST_EXAMINED_MAX: usize = 100_000;
+const REQUEST_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// What reading one body of a live message counts as, in bytes, in addition to its length.
+const BODY_READ_BYTES: usize = 4 * 1024;
+
+/// Where a search continues. It is valid on any node, and after history was deleted.
+#[derive(Clone, Copy, Debug)]
+enum Cursor {
+    /// With an index into [`STATES`].
+    Live(usize, Position),
+    /// In this segment, or at the start of the next older one.
+    History(u64, RecordId),
+}
+
+const HISTORY_START: Cursor = Cursor::History(u64::MAX, RecordId::FIRST);
+
+struct Search {
+    local: LocalQueues,
+    queue: TubeName,
+    query: SearchQuery,
+}
+
+/// The results so far.
+struct Page {
+    messages: Vec<Message>,
+    limit: usize,
+    examined: usize,
+    bytes: usize,
+    next: Option<Cursor>,
+}
+
+impl Page {
+    fn is_full(&self) -> bool {
+        self.messages.len() >= self.limit
+            || self.examined >= REQUEST_EXAMINED_MAX
+            || self.bytes >= REQUEST_BYTES_MAX
+    }
+
+    /// A message that changes its state during the search is found twice; the later state counts.
+    fn add(&mut self, message: Message) {
+        self.messages.retain(|known| known.id != message.id);
+        self.messages.push(message);
+    }
+}
+
+/// Live messages that match, unless their bodies do not.
+struct Candidates {
+    messages: Vec<(Message, Owed)>,
+    examined: usize,
+    next: Cursor,
+}
+
+pub(crate) async fn search(
+    cx: &Context<'_>,
+    request: Request<routes::SearchMessages>,
+) -> Result<SearchResults, Problem> {
+    let Request {
+        path: queue, query, ..
+    } = request;
+    let cursor = query.list.cursor.as_deref().map(str::parse).transpose()?;
+    let mut page = Page {
+        messages: Vec::new(),
+        limit: query.list.limit.unwrap_or(PAGE_SIZE_MAX),
+        examined: 0,
+        bytes: 0,
+        next: cursor.or(Some(Cursor::Live(0, Position::default()))),
+    };
+    let local = cx.local.clone();
+    let search = Arc::new(Search {
+        local,
+        queue,
+        query,
+    });
+    while let Some(Cursor::Live(state, position)) = page.next.filter(|_| !page.is_full()) {
+        search.add_live(&mut page, state, position).await?;
+    }
+    if let Some(Cursor::History(segment, from)) = page.next {
+        if search.query.list.state.is_some() {
+            page.next = None;
+        } else if !page.is_full() {
+            let (looking, reading) = (search.clone(), search.clone());
+            let look = move |replica: &StateView<'_>| {
+                (replica.machine.segments_of(&looking.queue), replica.now)
+            };
+            let read = move |(segments, now): (Vec<_>, Timestamp), reader: &ArchiveReader| {
+                reading.add_finished(&mut page, reader, &segments, (segment, from), now)?;
+                Ok(page)
+            };
+            page = cx.local.read_history(look, read).await?;
+        }
+    }
+    // Read last, so that it includes the segments that were deleted during the search.
+    let queue = &search.queue;
+    let history = cx.local.read_local(|replica| {
+        replica.machine.tube_id(queue)?;
+        Some(render::coverage(
+            queue,
+            replica.machine.archive(queue),
+            replica.now,
+        ))
+    })?;
+    Ok(SearchResults {
+        messages: page.messages,
+        next: page.next.map(|next| next.to_string()),
+        examined: page.examined,
+        history: history.ok_or_else(|| Problem::no_queue(queue.as_str()))?,
+    })
+}
+
+impl Search {
+    fn matches_body(&self, body: &[u8]) -> bool {
+        let text = self.query.text.as_ref();
+        text.is_none_or(|text| memmem::find(body, text.as_bytes()).is_some())
+    }
+
+    async fn add_live(
+        self: &Arc<Self>,
+        page: &mut Page,
+        state: usize,
+        position: Position,
+    ) -> Result<(), Problem> {
+        let (search, limit) = (self.clone(), page.limit - page.messages.len());
+        let read =
+            move |replica: &StateView<'_>| search.candidates(replica, state, position, limit);
+        let found = self.local.read_linearizable(read).await?;
+        let found = found.ok_or_else(|| Problem::no_queue(self.queue.as_str()))?;
+        page.examined += found.examined;
+        page.next = Some(found.next);
+        for (mut message, body) in found.messages {
+            let is_short = message.body_bytes <= SHORT_BODY_BYTES_MAX;
+            if is_short || self.query.text.is_some() {
+                let body = read_body(body).await?;
+                page.bytes += body.len() + BODY_READ_BYTES;
+                if !self.matches_body(&body) {
+                    continue;
+                }
+                if is_short {
+                    message.set_body(&body, self.query.list.encoding);
+                }
+            }
+            page.add(message);
+        }
+        Ok(())
+    }
+
+    /// Reads as many states as fit into one read, so that a message cannot hide by changing its state.
+    fn candidates(
+        &self,
+        replica: &StateView<'_>,
+        first_state: usize,
+        mut position: Position,
+        limit: usize,
+    ) -> Option<Candidates> {
+        let (machine, queue, now) = (replica.machine, &self.queue, replica.now);
+        machine.tube_id(queue)?;
+        let max_retries = machine
+            .settings(queue)
+            .and_then(|(it, _)| it.policy.max_retries);
+        let matches = |view: &MessageView| self.query.list.filter.matches(view, now);
+        let state_of = |view: &MessageView| match view.queue == *queue {
+            true => view.phase.into(),
+            false => MessageState::Dead,
+        };
+        let (mut views, mut examined, mut next) = (Vec::new(), 0, HISTORY_START);
+        if let Some(job) = self.query.id {
+            let view = machine.message(job).filter(|view| view.belongs_to(queue));
+            examined = usize::from(view.is_some());
+            views.extend(view.filter(|view| matches(view) && self.query.includes(state_of(view))));
+        } else {
+            let states = STATES.into_iter().enumerate().skip(first_state);
+            for (index, state) in states.filter(|(_, state)| self.query.includes(*state)) {
+                let bounds = (limit - views.len(), EXAMINED_MAX - examined);
+                let start = std::mem::take(&mut position);
+                let found = search_state(replica, queue, state, start, bounds, matches)?;
+                views.extend(found.messages);
+                examined += found.examined;
+                if let Some(position) = found.next {
+                    next = Cursor::Live(index, position);
+                    break;
+                }
+            }
+        }
+        let messages = views.iter().map(|view| {
+            let message = Message {
+                state: Some(state_of(view)),
+                ..messages::render::message(view, max_retries, now)
+            };
+            (message, replica.body(view))
+        });
+        Some(Candidates {
+            messages: messages.collect(),
+            examined,
+            next,
+        })
+    }
+
+    /// Searches the segments from `start` on, newest first. May block.
+    fn add_finished(
+        &self,
+        page: &mut Page,
+        reader: &ArchiveReader,
+        segments: &[(u64, Segment)],
+        start: (u64, RecordId),
+        now: Timestamp,
+    ) -> io::Result<()> {
+        let filter = &self.query.list.filter;
+        // A label is usually more selective than a key.
+        let label = filter.labels.first_key_value();
+        let term = label.map(|(name, value)| Term::label(name, value));
+        let term = term.or(filter.key.as_deref().map(Term::key));
+        page.next = None;
+        if let Some(job) = self.query.id {
+            let found = last_exit(reader, segments, job)?;
+            return found.map_or(Ok(()), |it| self.examine(page, reader, segments, &it, now));
+        }
+        for &(number, _) in segments
+            .iter()
+            .rev()
+            .filter(|(number, _)| *number <= start.0)
+        {
+            let from = if number == start.0 {
+                start.1
+            } else {
+                RecordId::FIRST
+            };
+            let mut result = Ok(());
+            reader.scan(number, term, from, &mut |stored| {
+                if page.is_full() {
+                    let (job, position) = (stored.record.job, stored.position);
+                    page.next = Some(Cursor::History(number, RecordId { job, position }));
+                    return false;
+                }
+                // Each index entry costs a seek.
+                page.bytes += term.map_or(0, |_| BODY_READ_BYTES);
+                result = self.examine(page, reader, segments, &stored, now);
+                result.is_ok()
+            })?;
+            result?;
+            if page.next.is_some() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn examine(
+        &self,
+        page: &mut Page,
+        reader: &ArchiveReader,
+        segments: &[(u64, Segment)],
+        stored: &StoredRecord,
+        now: Timestamp,
+    ) -> io::Result<()> {
+        page.examined += 1;
+        page.bytes += stored.body.len();
+        let (record, list) = (&stored.record, &self.query.list);
+        let Some(exit) = &record.exit else {
+            return Ok(());
+        };
+        if !self.matches_body(&stored.body)
+            || !list
+                .filter
+                .matches(&render::view(&self.queue, record, exit), now)
+        {
+            return Ok(());
+        }
+        // A message that moved is listed as a dead letter, or by its last exit if it came back.
+        if !stored.is_final() {
+            let is_live = self.local.read_local(|replica| {
+                let view = replica.machine.message(record.job);
+                view.is_some_and(|view| view.belongs_to(&self.queue))
+            });
+            if is_live.unwrap_or(false) {
+                return Ok(());
+            }
+            page.bytes += BODY_READ_BYTES;
+            if last_exit(reader, segments, record.job)?.is_some_and(|it| it.rank() > stored.rank())
+            {
+                return Ok(());
+            }
+        }
+        let encoding = (exit.body_bytes <= SHORT_BODY_BYTES_MAX).then_some(list.encoding);
+        if let Some(message) = render::message(&self.queue, stored, encoding, now) {
+            page.add(message);
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Live(state, position) => write!(f, "{state}-{position}"),
+            Self::History(segment, id) => write!(f, "h-{segment}-{}-{}", id.job.0, id.position),
+        }
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = Problem;
+
+    fn from_str(text: &str) -> Result<Self, Problem> {
+        let parse = || match text.split_once('-')? {
+            ("h", rest) => {
+                let numbers = rest.split('-').map(|number| number.parse().ok());
+                let [segment, job, position] = numbers.collect::<Option<Vec<u64>>>()?[..] else {
+                    return None;
+                };
+                let job = JobId(job);
+                Some(Self::History(segment, RecordId { job, position }))
+            }
+            (state, rest) => {
+                let state = state.parse().ok().filter(|state| *state < STATES.len())?;
+                Some(Self::Live(state, rest.parse().ok()?))
+            }
+        };
+        parse().ok_or_else(|| {
+            let detail =
+                format!("invalid cursor {text:?}; expected the `next` value of the previous page");
+            Problem::malformed("cursor", detail)
+        })
+    }
+}

@@ -1,0 +1,217 @@
+//! What happened to one message, in all queues that the caller may read.
+
+use std::{cmp::Reverse, io};
+
+use trellis_api::{
+    Code, Problem, Request,
+    fields::{message_id, parse_id},
+    history::{Exit, ExitOutcome, Timeline, TimelineStatus},
+    messages::{Message, MessageState},
+    routes,
+    tokens::Access,
+};
+use trellis_node::{ArchiveReader, Owed, StoredRecord};
+use trellis_queue::{Machine, managed::MessageView};
+use trellis_types::{JobId, Timestamp, TubeName, limits};
+
+use super::render;
+use crate::{
+    auth::{access::Caller, permissions::Permission},
+    context::{Context, Reply},
+    local::StateView,
+    messages::{self, render::read_body},
+};
+
+/// The most records in a timeline. An outage of a webhook receiver can cause thousands of attempts.
+const RECORDS_MAX: usize = 1_000;
+
+/// What the state machine has on a message.
+struct State {
+    was_assigned: bool,
+    live: Option<(MessageView, Owed)>,
+    max_retries: Option<u32>,
+    segments: Vec<(TubeName, u64)>,
+    now: Timestamp,
+}
+
+pub(crate) async fn show(
+    cx: &Context<'_>,
+    request: Request<routes::ShowTimeline>,
+) -> Result<Reply<Timeline>, Problem> {
+    let (job, encoding) = (parse_id("id", &request.path)?, request.query.encoding);
+    let (id, caller) = (message_id(job), cx.caller.clone());
+    let look = move |replica: &StateView<'_>| read_state(replica, &caller, job);
+    let read = move |mut state: State, reader: &ArchiveReader| {
+        let records = read_records(reader, job, std::mem::take(&mut state.segments))?;
+        Ok((state, records))
+    };
+    let (state, records) = cx.local.read_history(look, read).await?;
+    if !state.was_assigned {
+        let detail = format!("no message has had the ID {id}");
+        return Err(Problem::new(Code::MessageNotFound, detail));
+    }
+    let now = state.now;
+    let last_exit = records.iter().rfind(|(_, it)| it.record.exit.is_some());
+    let (queue, body_bytes) = match (&state.live, last_exit) {
+        (Some((view, _)), _) => (view.queue.as_str(), view.body_bytes as usize),
+        (None, Some((queue, stored))) => (queue.as_str(), stored.body.len()),
+        (None, None) => ("", 0),
+    };
+    let permit = cx.local.reserve_memory(queue, body_bytes).await?;
+    let queue = Some(queue.to_owned());
+    let message = match state.live {
+        Some((view, body)) => {
+            let mut message = messages::render::message(&view, state.max_retries, now);
+            message.set_body(&read_body(body).await?, encoding);
+            Some(message)
+        }
+        None => last_exit.and_then(|(queue, it)| render::message(queue, it, Some(encoding), now)),
+    };
+    let message = message.map(|message| Message { queue, ..message });
+    let mut attempts: Vec<_> = records
+        .iter()
+        .filter_map(|(queue, StoredRecord { record, .. })| {
+            Some(render::attempt(
+                queue,
+                record.attempt.as_ref()?,
+                record.at,
+                now,
+            ))
+        })
+        .collect();
+    attempts.sort_by_key(|attempt| attempt.number);
+    let exits = records.iter();
+    let exits = exits.filter_map(|(queue, it)| render::exit(queue, &it.record, now));
+    let ended = message.as_ref().map_or(0, |message| {
+        let is_running = message.state == Some(MessageState::InFlight);
+        message.attempt.saturating_sub(is_running.into())
+    });
+    let ended = ended.max(attempts.last().map_or(0, |attempt| attempt.number));
+    let (status, summary) = summarize(&id, message.as_ref(), cx.caller);
+    let timeline = Timeline {
+        id,
+        status,
+        summary,
+        message,
+        missing_attempts: ended.saturating_sub(attempts.len() as u32),
+        attempts,
+        exits: exits.collect(),
+    };
+    Ok(Reply::from(timeline).with_permit(permit))
+}
+
+fn read_state(replica: &StateView<'_>, caller: &Caller, job: JobId) -> State {
+    let machine = replica.machine;
+    let may_read = |queue: &TubeName| caller.may(Permission::Queue(Access::Read, queue.as_str()));
+    let live = machine.message(job).filter(|message| {
+        let source = message.death.as_ref().map(|death| &death.queue);
+        may_read(&message.queue) || source.is_some_and(may_read)
+    });
+    let settings = live.as_ref().and_then(|it| machine.settings(&it.queue));
+    let mut segments = machine.segments_covering(job);
+    segments.retain(|(queue, _)| may_read(queue));
+    State {
+        was_assigned: was_assigned(machine, job),
+        max_retries: settings.and_then(|(queue, _)| queue.policy.max_retries),
+        live: live.map(|message| {
+            let body = replica.body(&message);
+            (message, body)
+        }),
+        segments,
+        now: replica.now,
+    }
+}
+
+/// Whether a message can have had this ID. The ID of another group gets here only if that group was removed.
+pub(super) fn was_assigned(machine: &Machine, job: JobId) -> bool {
+    let is_given_out = match job.group() == machine.group() {
+        true => job.0 < machine.before().job,
+        false => machine
+            .routing()
+            .is_some_and(|table| table.group(job.group()).is_some()),
+    };
+    is_given_out && job.0 & limits::JOB_ID_MAX != 0
+}
+
+/// The latest records of a message, oldest first. Only the last exit keeps its body.
+fn read_records(
+    reader: &ArchiveReader,
+    job: JobId,
+    mut segments: Vec<(TubeName, u64)>,
+) -> io::Result<Vec<(TubeName, StoredRecord)>> {
+    // A message leaves a queue with more deliveries than before, or else at a later time.
+    let order = |stored: &StoredRecord| {
+        let record = &stored.record;
+        let deliveries = record.attempt.as_ref().map(|attempt| attempt.number);
+        let deliveries = deliveries.or(record.exit.as_ref().map(|exit| exit.attempts));
+        (record.at, deliveries, stored.is_final(), stored.rank())
+    };
+    segments.sort_by_key(|(_, number)| Reverse(*number));
+    let mut records: Vec<(TubeName, StoredRecord)> = Vec::new();
+    for (queue, segment) in segments {
+        let mut count = 0;
+        reader.scan_message(segment, job, &mut |stored| {
+            records.push((queue.clone(), stored));
+            count += 1;
+            count < RECORDS_MAX
+        })?;
+        records.sort_by_key(|(_, stored)| Reverse(order(stored)));
+        records.truncate(RECORDS_MAX);
+        let exits = records
+            .iter_mut()
+            .filter(|(_, it)| it.record.exit.is_some());
+        exits
+            .skip(1)
+            .for_each(|(_, older)| older.body = Default::default());
+    }
+    records.reverse();
+    Ok(records)
+}
+
+fn summarize(id: &str, message: Option<&Message>, caller: &Caller) -> (TimelineStatus, String) {
+    let unreadable = match caller.may(Permission::Queue(Access::Read, "*")) {
+        true => "",
+        false => ", or this token may not read its queue",
+    };
+    let gap = format!(
+        "history has a gap: the message finished while no history was kept, or its records were deleted since{unreadable}"
+    );
+    let Some(message) = message else {
+        return (
+            TimelineStatus::Gap,
+            format!("the outcome of {id} is unknown, because {gap}"),
+        );
+    };
+    let queue = message.queue.as_deref().unwrap_or_default();
+    let Some(Exit {
+        outcome,
+        at,
+        moved_to,
+        ..
+    }) = &message.finished
+    else {
+        let state = match message.state {
+            Some(MessageState::Delayed) => "delayed",
+            Some(MessageState::InFlight) => "in flight",
+            Some(MessageState::Dead) => "dead",
+            _ if message.died.is_some() => "a dead letter",
+            _ => "ready",
+        };
+        return (TimelineStatus::Live, format!("{id} is {state} in {queue}"));
+    };
+    let what = match outcome {
+        ExitOutcome::Done => "was acknowledged in",
+        ExitOutcome::Dropped => "failed and was dropped from",
+        ExitOutcome::Expired => "expired in",
+        ExitOutcome::Deleted => "was deleted from",
+        ExitOutcome::Moved => {
+            let target = moved_to.as_deref().unwrap_or_default();
+            let summary = format!("{id} moved from {queue} to {target} at {at}. After that, {gap}");
+            return (TimelineStatus::Gap, summary);
+        }
+    };
+    (
+        TimelineStatus::Finished,
+        format!("{id} {what} {queue} at {at}"),
+    )
+}
