@@ -7,17 +7,37 @@ const { mkdtempSync, rmSync } = require('node:fs');
 const { tmpdir } = require('node:os');
 const { join } = require('node:path');
 const { open } = require('./browser.js');
-const { play } = require('./scene.js');
+const { startTraffic } = require('./traffic.js');
 
-const PAGES = {
-  dashboard: 'queues',
-  'dashboard-dead-letters': 'queues/emails/messages?state=dead',
-};
+/** How long the overview collects numbers for its trend lines. */
+const WARM_UP_MS = 60_000;
+
+/** @param {string} url @param {string} folder @param {string} retried The ID of a webhook message with several attempts. */
+async function photograph(url, folder, retried) {
+  const browser = await open();
+  try {
+    const page = await browser.newPage({ viewport: { width: 1180, height: 760 }, deviceScaleFactor: 1 });
+    const save = (/** @type {string} */ name) => page.screenshot({ path: join(folder, `${name}.png`) });
+    await page.goto(`${url}/#/queues`);
+    await page.waitForTimeout(WARM_UP_MS);
+    await save('dashboard');
+    await page.goto(`${url}/#/queues/emails/messages?state=dead`);
+    await page.locator('.causes li').first().waitFor();
+    await page.locator('.messages tbody tr').first().waitFor();
+    await save('dashboard-dead-letters');
+    await page.goto(`${url}/#/queues/order-webhooks/messages/${retried}`);
+    await page.getByRole('row', { name: 'Completed' }).waitFor();
+    await save('dashboard-timeline');
+  } finally {
+    await browser.close();
+  }
+}
 
 /** @param {string} trellis @param {string} folder @param {number} port */
 async function main(trellis, folder, port) {
   const data = mkdtempSync(join(tmpdir(), 'trellis-'));
-  const cluster = spawn(trellis, ['local', '--data-dir', data, '--base-port', String(port)], { stdio: ['ignore', 'pipe', 'pipe'] });
+  const args = ['local', '--data-dir', data, '--base-port', String(port), '--set', 'push_allow=127.0.0.0/8'];
+  const cluster = spawn(trellis, args, { stdio: ['ignore', 'pipe', 'pipe'] });
   const ended = new Promise((resolve) => cluster.on('exit', resolve));
   try {
     await new Promise((resolve, reject) => {
@@ -31,16 +51,12 @@ async function main(trellis, folder, port) {
       void ended.then(() => reject(new Error(`there is no cluster:\n${said}`)));
     });
     const url = `http://127.0.0.1:${port + 3}`;
-    await play(url, `127.0.0.1:${port}`);
-    const browser = await open();
-    const page = await browser.newPage({ viewport: { width: 1180, height: 640 }, deviceScaleFactor: 1 });
-    for (const [name, path] of Object.entries(PAGES)) {
-      await page.goto(`${url}/#/${path}`);
-      // Charts need a few numbers.
-      await page.waitForTimeout(5_000);
-      await page.screenshot({ path: join(folder, `${name}.png`) });
+    const traffic = await startTraffic(url, `127.0.0.1:${port}`);
+    try {
+      await photograph(url, folder, traffic.retried);
+    } finally {
+      await traffic.stop();
     }
-    await browser.close();
   } finally {
     cluster.kill('SIGINT');
     await ended;

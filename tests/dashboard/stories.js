@@ -9,6 +9,7 @@ const { createServer } = require('node:http');
 const { after, before, beforeEach, test } = require('node:test');
 const { api, put, talk } = require('./scene.js');
 const { open } = require('./browser.js');
+const { onCallStories } = require('./on_call.js');
 
 /** @typedef {import('playwright-core').Page} Page */
 
@@ -47,11 +48,11 @@ beforeEach(async () => {
 
 /**
  * @param {string} name
- * @param {() => Promise<void>} story
+ * @param {(page: Page) => Promise<void>} story
  */
 const tell = (name, story) =>
   test(name, { timeout: 60_000 }, async () => {
-    await story();
+    await story(page);
     assert.deepEqual(faults, []);
   });
 
@@ -216,10 +217,10 @@ tell('what a worker has for longest is on top of what is busy', async () => {
   await link('In flight').click();
   const rows = page.locator('tbody tr');
   await rows.nth(1).waitFor();
-  assert.match((await rows.allTextContents()).join(), /slow.*an HTTP worker.*quick/);
+  assert.match((await rows.allTextContents()).join(), /slow.*127\.0\.0\.1.*quick/);
   await rows.first().getByRole('link', { name: /^msg_/ }).click();
   await shows('"slow"');
-  await shows(/^an HTTP worker, for/);
+  await shows(/^127\.0\.0\.1, for/);
 });
 
 tell('a schedule is tried out before it is made, and then run, paused, changed and removed', async () => {
@@ -349,15 +350,15 @@ tell('every page says when webhooks and schedules stand still, and lets them go 
 
 tell('every page is readable in the dark and in the light, on a phone, and without eyes', async () => {
   const axe = readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8');
-  await ask('PUT', '/queues/fit', { max_retries: 0, exhausted: 'bury' });
+  await ask('PUT', '/queues/fit', { max_retries: 0, exhausted: 'bury', history_s: 3_600 });
   await send('fit', 3, () => ({ body: { order: 7 }, key: 'ann', labels: { kind: 'welcome' } }));
   await fail('fit', 'no such order');
   await send('fit', 1, () => ({ body: 1 }));
   await ask('POST', '/queues/fit/pull', { timeout_s: 600 });
   await ask('PUT', '/schedules/fit', { cron: '0 9 * * MON-FRI', queue: 'fit' });
   const { messages } = await ask('GET', '/queues/fit/dead-letters');
-  const of = ['', '/messages?state=dead', '/messages?state=in_flight', `/messages/${messages[0].id}`, '/keys', '/settings'];
-  const pages = ['queues', 'busy', 'schedules', 'cluster', ...of.map((its) => `queues/fit${its}`)];
+  const of = ['', '/messages?state=dead', '/messages?state=in_flight', `/messages/${messages[0].id}`, '/search', '/keys', '/settings'];
+  const pages = ['queues', 'busy', 'busy/workers', 'schedules', 'cluster', ...of.map((its) => `queues/fit${its}`)];
   /** @type {string[]} */
   const found = [];
   const check = async (/** @type {string} */ what, /** @type {object} */ rules) => {
@@ -596,6 +597,8 @@ tell('a long queue is deleted in as many requests as it takes', async () => {
   assert.deepEqual(asked, [first, ...rests, first]);
   await assert.rejects(ask('GET', '/queues/long'), /queue_not_found/);
 });
+
+onCallStories(tell, nodes, beanstalkd);
 
 tell('a token is asked for, kept in its tab, and decides which buttons there are', async () => {
   await ask('PUT', '/queues/guarded', {});

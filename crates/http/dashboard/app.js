@@ -23,7 +23,7 @@ let isLoading = false;
 async function loadLater() {
   if (isLoading) return;
   isLoading = true;
-  const pages = [import('./pages/queue.js'), import('./pages/busy.js'), import('./pages/schedules.js'), import('./pages/new_queue.js')];
+  const pages = [import('./pages/queue.js'), import('./pages/busy.js'), import('./pages/schedules.js'), import('./pages/new_queue.js'), import('./pages/message.js')];
   try {
     later.value = Object.assign({}, ...(await Promise.all(pages)));
   } catch (error) {
@@ -45,6 +45,7 @@ function Page({ cluster }) {
   const [name] = rest;
   if (page === undefined || (page === 'queues' && name === undefined)) return html`<${QueuesPage} NewQueue=${later.value.NewQueue} />`;
   if (page === 'queues') return html`<${Later} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
+  if (page === 'messages' && name) return html`<${Later} key=${name} its="MessageByIdPage" title="Message" id=${name} cluster=${cluster} />`;
   if (page === 'busy') return html`<${Later} its="BusyPage" title="In flight" cluster=${cluster} />`;
   if (page === 'schedules') return html`<${Later} its="SchedulesPage" title="Schedules" />`;
   if (page === 'cluster') return html`<${ClusterPage} cluster=${cluster} />`;

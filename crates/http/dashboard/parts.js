@@ -2,8 +2,8 @@
 
 import { may, now } from './api.js';
 import { route } from './route.js';
-import { DASH, cut, span } from './text.js';
-import { html, signal, useEffect, useId, useRef, useState } from './ui.js';
+import { DASH, span } from './text.js';
+import { html, signal, useEffect, useId, useRef } from './ui.js';
 
 /** @typedef {any} Content Anything that can stand on a page. */
 
@@ -145,43 +145,3 @@ export function Trend({ values, label }) {
 
 /** @param {{children?: Content}} props */
 export const Empty = ({ children }) => html`<div class="empty">${children}</div>`;
-
-/**
- * A list that shows more when asked, so that long ones don't hold up the page.
- * @template T
- * @param {T[]} all
- * @param {number} step
- * @returns {[T[], Content]}
- */
-export function useSome(all, step) {
-  const [most, setMost] = useState(step);
-  const left = all.length - most;
-  const more =
-    left > 0 &&
-    html`<button type="button" class="small" onClick=${() => setMost(most + step)}>Show ${Math.min(left, step)} more of ${left}</button>`;
-  return [all.slice(0, most), more];
-}
-
-/**
- * What a message says, in one line.
- * @param {import('./types.js').Message} message
- */
-export function preview(message) {
-  const text = message.body ?? (message.body_base64 === undefined ? undefined : asText(decode(message.body_base64)));
-  return text === undefined ? undefined : cut(text, 200);
-}
-
-/** @param {string} base64 */
-export const decode = (base64) => Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
-
-/**
- * As text if it is one.
- * @param {Uint8Array} bytes
- */
-export function asText(bytes) {
-  try {
-    return new TextDecoder('utf-8', { fatal: true }).decode(bytes);
-  } catch {
-    return undefined;
-  }
-}

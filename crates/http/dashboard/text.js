@@ -44,6 +44,12 @@ export function span(seconds, units = 2) {
   return parts.join(' ');
 }
 
+/** @param {number | undefined} ms */
+export function millis(ms) {
+  if (ms === undefined) return DASH;
+  return ms < 1_000 ? `${ms} ms` : ms < 60_000 ? `${rates.format(ms / 1_000)} s` : span(ms / 1_000);
+}
+
 /** @param {number | null | undefined} n */
 export function bytes(n) {
   if (typeof n !== 'number') return DASH;

@@ -41,6 +41,8 @@
  * @property {{starts: number, per_s: number, burst: number} | null} rate
  * @property {{concurrency: number | null, ordered: boolean, fair: boolean}} per_key
  * @property {boolean} closed
+ * @property {number} [history_s]
+ * @property {number} [history_bytes]
  */
 
 /** @typedef {Record<'queues' | 'ready' | 'delayed' | 'in_flight' | 'buried' | 'waiting' | 'sent', number> & {ready_dead_letters?: number}} Totals */
@@ -53,7 +55,7 @@
  * @typedef {object} Message
  * @property {string} id
  * @property {string} [queue] In a list of several queues.
- * @property {State} state
+ * @property {State} [state] Omitted for a finished message.
  * @property {string} [body] Its JSON, as it was sent.
  * @property {string} [body_base64] If it is no JSON.
  * @property {number} body_bytes
@@ -70,7 +72,54 @@
  * @property {{queue: string, reason: 'attempts' | 'rejected', at: string, failures: number}} [died]
  * @property {{node: string, connection: number}} [held_by]
  * @property {string} [held_since]
+ * @property {Worker} [worker]
+ * @property {Exit} [finished]
  */
+
+/** @typedef {{protocol: 'beanstalk' | 'http' | 'websocket' | 'webhook' | 'unknown', address: string, name?: string, token?: string}} Worker */
+
+/** @typedef {{id: string, queue: string, since: string, running_ms: number}} HeldMessage */
+
+/** @typedef {{worker: Worker, queues: string[], waiting: number, in_flight: number, messages: HeldMessage[]}} ActiveWorker */
+
+/** @typedef {{workers: ActiveWorker[], more: boolean, silent_groups?: number[]}} Workers */
+
+/**
+ * @typedef {object} Attempt
+ * @property {number} number
+ * @property {string} queue
+ * @property {string} started_at
+ * @property {number} duration_ms
+ * @property {string} outcome
+ * @property {Worker} [worker]
+ * @property {string} [error]
+ * @property {number} [http_status]
+ */
+
+/**
+ * @typedef {object} Exit
+ * @property {string} queue
+ * @property {string} at
+ * @property {'done' | 'dropped' | 'expired' | 'deleted' | 'moved'} outcome
+ * @property {number} attempts
+ * @property {string} [moved_to]
+ * @property {boolean} has_body
+ */
+
+/**
+ * @typedef {object} Timeline
+ * @property {string} id
+ * @property {'live' | 'finished' | 'gap'} status
+ * @property {string} summary
+ * @property {Message} [message]
+ * @property {Attempt[]} attempts
+ * @property {number} missing_attempts
+ * @property {Exit[]} exits
+ */
+
+/** @typedef {{complete_since?: string, bytes: number, suspended: boolean, summary: string}} Coverage */
+
+/** @typedef {Messages & {history: Coverage}} SearchResults */
 
 /** @typedef {{messages: Message[], next?: string, examined: number}} Messages */
 
@@ -107,7 +156,9 @@
  * @typedef {Rates & Record<'moved_in' | 'dropped' | 'expired' | 'deleted' | 'moved_out' | 'duplicates', number>} Counts
  */
 
-/** @typedef {{queue: Queue, backlog: number, totals?: Counts, per_minute?: Rates}} Stats */
+/** @typedef {{count: number, p50_ms: number, p95_ms: number}} Percentiles */
+
+/** @typedef {{queue: Queue, backlog: number, totals?: Counts, per_minute?: Rates, wait?: Percentiles, run?: Percentiles}} Stats */
 
 /** @typedef {{step_s: number, steps: (Counts & {at: string})[]}} Series */
 

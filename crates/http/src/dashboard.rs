@@ -27,10 +27,12 @@ macro_rules! files {
 
 files! {
     "index.html" "style.css" "icon.svg"
-    "api.js" "app.js" "cron.js" "json.js" "live.js" "parts.js" "route.js" "text.js" "ui.js"
-    "pages/busy.js" "pages/causes.js" "pages/change.js" "pages/cluster.js" "pages/consumer.js" "pages/history.js"
-    "pages/keys.js" "pages/message.js" "pages/messages.js" "pages/new_queue.js" "pages/queue.js" "pages/queues.js"
-    "pages/schedule.js" "pages/schedules.js" "pages/send.js" "pages/settings.js" "pages/status.js"
+    "api.js" "app.js" "cron.js" "json.js" "live.js" "parts.js" "route.js" "some.js" "text.js" "ui.js"
+    "pages/body.js" "pages/busy.js" "pages/causes.js" "pages/change.js" "pages/cluster.js" "pages/consumer.js"
+    "pages/history.js" "pages/keys.js" "pages/message.js" "pages/messages.js" "pages/new_queue.js"
+    "pages/percentiles.js" "pages/queue.js" "pages/queues.js" "pages/resend.js" "pages/scan.js" "pages/schedule.js"
+    "pages/schedules.js" "pages/search.js" "pages/send.js" "pages/settings.js" "pages/status.js" "pages/timeline.js"
+    "pages/worker.js" "pages/workers.js"
     "vendor/hooks.js" "vendor/htm.js" "vendor/preact.js" "vendor/signals-core.js" "vendor/signals.js"
     "vendor/uplot.css" "vendor/uplot.js" "vendor/LICENSES"
 }
@@ -148,7 +150,7 @@ mod tests {
         // Charts come when a page has one.
         let all = FILES.iter().map(|(name, _)| *name);
         let all = all.filter(|name| !["vendor/uplot.js", "vendor/LICENSES"].contains(name));
-        assert!(bytes(&all.collect()) < 200_000);
+        assert!(bytes(&all.collect()) < 220_000);
     }
 
     #[test]

@@ -3,22 +3,34 @@
 import { ask } from '../api.js';
 import { useLive } from '../live.js';
 import { Empty, Fault, Missing } from '../parts.js';
-import { to } from '../route.js';
+import { route, to } from '../route.js';
 import { count, several, span } from '../text.js';
 import { html } from '../ui.js';
-import { Since, Tags, holder } from './messages.js';
+import { Since, Tags } from './messages.js';
+import { holder } from './worker.js';
+import { WorkersPage } from './workers.js';
 
 const SHOWN = 100;
 
 /** @param {{cluster?: import('../types.js').Cluster}} props */
 export function BusyPage({ cluster }) {
+  const isWorkers = route.value.path[1] === 'workers';
+  return html`<h1>In flight</h1>
+    <nav class="tabs" aria-label="In flight">
+      <a href=${to(['busy'])} aria-current=${isWorkers ? undefined : 'page'}>Messages</a>
+      <a href=${to(['busy', 'workers'])} aria-current=${isWorkers ? 'page' : undefined}>Workers</a>
+    </nav>
+    ${isWorkers ? html`<${WorkersPage} />` : html`<${InFlight} cluster=${cluster} />`}`;
+}
+
+/** @param {{cluster?: import('../types.js').Cluster}} props */
+function InFlight({ cluster }) {
   const { data, problem, again } = useLive(
     (stop) => /** @type {Promise<import('../types.js').InFlight>} */ (ask('GET', `/in-flight?limit=${SHOWN}`, { signal: stop })),
     'in-flight',
   );
   const messages = data?.messages ?? [];
-  return html`<h1>In flight</h1>
-    <p>Messages that workers are processing, longest-running first. A message that times out returns to its queue.</p>
+  return html`<p>Messages that workers are processing, longest-running first. A message that times out returns to its queue.</p>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} groups=${data?.silent_groups} />
     ${data && messages.length === 0 && html`<${Empty}>No messages are in flight. <a href=${to(['queues'], { sort: 'oldest' })}>Show the oldest backlogs</a><//>`}
@@ -36,7 +48,7 @@ export function BusyPage({ cluster }) {
           return html`<tr key=${id}>
             <th scope="row"><a href=${to(['queues', queue, 'messages', id])}>${id}</a> <${Tags} name=${queue} state="in_flight" message=${message} /></th>
             <td><span class="before">in </span><a href=${to(['queues', queue])}>${queue}</a></td>
-            <td><span class="before">held by </span>${holder(message, cluster)}</td>
+            <td class="wrap"><span class="before">held by </span>${holder(message, cluster)}</td>
             <td class="number"><span class="before">for </span><${Since} message=${message} /></td>
             <td class="number" data-label="left">${span((message.lease_ends_in_ms ?? 0) / 1_000)}</td>
             <td class=${failures ? '' : 'nothing'}>${failures ? several(failures, 'failure') : 'none'} ${error && html`<span class="error">${error}</span>`}</td>

@@ -2,8 +2,9 @@
 
 import { ask, at } from '../api.js';
 import { useLive } from '../live.js';
-import { Act, useSome } from '../parts.js';
+import { Act } from '../parts.js';
 import { to } from '../route.js';
+import { useSome } from '../some.js';
 import { count, several } from '../text.js';
 import { html } from '../ui.js';
 

@@ -2,9 +2,10 @@
 
 import { ask, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
-import { Dialog, Fault, Field, preview } from '../parts.js';
+import { Dialog, Fault, Field } from '../parts.js';
 import { bytes, count, several } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
+import { preview } from './body.js';
 
 /** @typedef {'retry' | 'redrive' | 'move' | 'delete'} Verb */
 /** @typedef {import('../types.js').Message} Message */

@@ -1,129 +1,124 @@
-// One message: what it says, and what became of it so far.
+// One message, live or finished: its state, its timeline and its body.
 
-import { ask, at } from '../api.js';
-import { read } from '../json.js';
+import { ask, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
-import { Act, Copy, Fault, Moment, asText, decode, useSome } from '../parts.js';
+import { Act, Fault, Moment } from '../parts.js';
 import { go, to } from '../route.js';
 import { bytes, count } from '../text.js';
-import { html, useState } from '../ui.js';
+import { html, useRef, useState } from '../ui.js';
+import { Body } from './body.js';
 import { Change } from './change.js';
-import { Fate, LABELS, Tags, verbs } from './messages.js';
+import { Fate, LABELS, StateTag, Tags, isDeadLetter, verbs } from './messages.js';
+import { Resend } from './resend.js';
 import { Send } from './send.js';
+import { TimelineTable, capitalize } from './timeline.js';
 
 /** @typedef {import('../types.js').Message} Message */
-/** @typedef {import('../json.js').Value} Value */
-
-const STATES = { ready: 'ready', delayed: 'delayed', in_flight: 'in flight', dead: 'dead' };
+/** @typedef {import('../types.js').Timeline} Timeline */
+/** @typedef {import('../types.js').Cluster} Cluster */
 
 /** @type {Record<import('./change.js').Verb, string>} */
 const KINDS = { retry: 'first', redrive: 'first', move: '', delete: 'danger' };
 
-/** @param {{name: string, id: string, cluster?: import('../types.js').Cluster, managed?: boolean}} props */
+/**
+ * @param {string | undefined} name The queue whose page shows the message.
+ * @param {string} id
+ * @param {AbortSignal} signal
+ * @returns {Promise<Timeline>}
+ */
+async function load(name, id, signal) {
+  try {
+    return await ask('GET', at`/messages/${id}`, { signal, bodies: 2 });
+  } catch (error) {
+    // During an upgrade, the message's group may not have timelines yet.
+    if (!name || problemOf(error).code !== 'route_not_found') throw error;
+    const message = await ask('GET', at`/queues/${name}/messages/${id}`, { signal, bodies: 1 });
+    return { id, status: 'live', summary: '', message: { queue: name, ...message }, attempts: [], missing_attempts: 0, exits: [] };
+  }
+}
+
+/**
+ * On the page of its source queue, a message in a dead-letter queue is a dead letter of that source.
+ * @param {Message} message
+ * @param {string} [name]
+ * @returns {Message}
+ */
+const seenFrom = (message, name) =>
+  name && message.queue !== name && message.died?.queue === name ? { ...message, queue: name, state: 'dead' } : message;
+
+/** For an ID without a queue. @param {{id: string, cluster?: Cluster}} props */
+export function MessageByIdPage({ id, cluster }) {
+  return html`<p class="way"><a href=${to(['queues'])}>Queues</a></p>
+    <div class="title"><h1>Message</h1></div>
+    <${MessagePage} id=${id} cluster=${cluster} />`;
+}
+
+/** @param {{name?: string, id: string, cluster?: Cluster, managed?: boolean}} props */
 export function MessagePage({ name, id, cluster, managed }) {
   const [change, setChange] = useState(/** @type {import('./change.js').Plan | undefined} */ (undefined));
-  const [isSending, setSending] = useState(false);
+  const [open, setOpen] = useState('');
+  // Without history, a message leaves no trace when it finishes.
+  const last = useRef(/** @type {Message | undefined} */ (undefined));
+  const isFinal = Boolean(last.current?.finished && !last.current.finished.moved_to);
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<Message>} */ (ask('GET', at`/queues/${name}/messages/${id}`, { signal: stop, bodies: 1 })),
+    async (stop) => {
+      const timeline = await load(name, id, stop);
+      last.current = timeline.message ?? last.current;
+      return timeline;
+    },
     `${name}/${id}`,
+    { hold: isFinal },
   );
-  const isGone = problem?.code === 'message_not_found';
   if (!data) return html`<${Fault} problem=${problem} again=${again} />`;
-  const { state } = data;
+  const message = last.current && seenFrom(last.current, name);
+  const queue = message?.queue ?? '';
+  const state = data.status === 'live' ? message?.state : undefined;
+  const list = to(['queues', queue, 'messages'], { state: message?.state ?? '' });
   const plan = (/** @type {import('./change.js').Verb} */ verb) =>
-    setChange({ queue: name, verb, state, chosen: [data], filter: new URLSearchParams() });
+    setChange(message && state && { queue, verb, state, chosen: [message], filter: new URLSearchParams() });
   const close = () => {
     setChange(undefined);
     if (change?.verb === 'retry') again();
-    else go(to(['queues', name, 'messages'], { state }));
+    else if (change) go(to(['queues', change.queue, 'messages'], { state: change.state }));
   };
-  return html`<p class="way"><a href=${to(['queues', name, 'messages'], { state })}>${state === 'dead' ? 'Dead letters' : 'Messages'}</a></p>
+  const isEditable = managed && queue === name && message?.body !== undefined;
+  return html`${name && state && html`<p class="way"><a href=${list}>${state === 'dead' ? 'Dead letters' : 'Messages'}</a></p>`}
     <div class="title">
       <h2>${data.id}</h2>
-      <span class=${state === 'dead' ? 'tag warn' : 'tag'}>${isGone ? 'no longer in this queue' : STATES[state]}</span>
-      ${!isGone &&
+      ${data.status === 'gap' ? html`<span class="tag warn">outcome unknown</span>` : html`<${StateTag} message=${message} />`}
+      ${message &&
       html`<span class="buttons">
-        ${managed && data.body !== undefined && html`<${Act} needs="produce" does=${() => setSending(true)}>Edit and send…<//>`}
-        ${verbs(state, [data]).map((verb) => html`<${Act} kind=${KINDS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
+        ${isEditable && html`<${Act} needs="produce" queue=${queue} does=${() => setOpen('edit')}>Edit and send…<//>`}
+        ${message.finished?.has_body && html`<${Act} kind="first" queue=${queue} does=${() => setOpen('resend')}>Send again…<//>`}
+        ${state && verbs(state, [message]).map((verb) => html`<${Act} kind=${KINDS[verb]} queue=${queue} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
       </span>`}
     </div>
-    ${isGone ? html`<p>This message was completed, deleted or moved. Its last known state is shown.</p>` : html`<${Fault} problem=${problem} again=${again} />`}
-    <dl>
-      <dt>Status</dt><dd><${Fate} message=${data} cluster=${cluster} /></dd>
-      <dt>Sent</dt><dd><${Moment} at=${data.sent_at} /></dd>
-      <dt>Deliveries</dt><dd>${count(data.attempt)}</dd>
-      <dt>Failures</dt>
-      <dd>${count(state === 'dead' && data.died ? data.died.failures : data.failures)}${data.failures_left !== undefined && state !== 'dead' && ` (retries left: ${count(data.failures_left)})`}</dd>
-      <dt>Priority</dt><dd>${count(data.priority)}</dd>
-      ${(data.key || data.labels) && html`<dt>Key and labels</dt><dd><${Tags} name=${name} state=${state} message=${data} /></dd>`}
-      ${data.died && html`<dt>Source queue</dt><dd><a href=${to(['queues', data.died.queue])}>${data.died.queue}</a>, <${Moment} at=${data.died.at} /></dd>`}
-    </dl>
-    <${Body} message=${data} />
+    <${Fault} problem=${problem} again=${again} />
+    ${data.status === 'gap' &&
+    html`<p class="health warn" role="status">${data.message ? data.summary : capitalize(data.summary)}.${message && ' Its last known state is shown.'}</p>`}
+    ${message && html`<${Facts} message=${message} name=${name} cluster=${cluster} />`}
+    <${TimelineTable} timeline=${data} cluster=${cluster} />
+    ${message?.finished?.has_body === false
+      ? html`<p class="quiet">History did not keep the body (${bytes(message.body_bytes)}).</p>`
+      : message && html`<${Body} message=${message} />`}
     ${change && html`<${Change} plan=${change} close=${close} />`}
-    ${isSending && html`<${Send} name=${name} like=${data} close=${() => setSending(false)} />`}`;
+    ${open === 'edit' && html`<${Send} name=${queue} like=${message} close=${() => setOpen('')} />`}
+    ${open === 'resend' && html`<${Resend} name=${queue} id=${data.id} close=${() => setOpen('')} />`}`;
 }
 
-/** @param {{message: Message}} props */
-function Body({ message }) {
-  const { body, body_base64: base64 } = message;
-  const raw = base64 === undefined ? new TextEncoder().encode(body) : decode(base64);
-  const text = body ?? asText(raw);
-  const views = [...(body === undefined ? [] : ['JSON']), ...(text === undefined ? [] : ['Text']), 'Bytes'];
-  const [wanted, setWanted] = useState(views[0]);
-  const view = views.includes(wanted) ? wanted : views[0];
-  return html`<section class="content">
-    <div class="title">
-      <h3>Body</h3>
-      <span>${bytes(message.body_bytes)}</span>
-      <span class="buttons">
-        ${views.map((its) => html`<button type="button" class="small" aria-pressed=${its === view} onClick=${() => setWanted(its)}>${its}</button>`)}
-        ${text !== undefined && html`<${Copy} text=${text} />`}
-      </span>
-    </div>
-    ${view === 'JSON' && body !== undefined && html`<${Json} text=${body} />`}
-    ${view === 'Text' && html`<pre class="body">${text}</pre>`}
-    ${view === 'Bytes' && html`<${Bytes} raw=${raw} />`}
-  </section>`;
-}
-
-/** @param {{text: string}} props */
-function Json({ text }) {
-  let value;
-  try {
-    value = read(text);
-  } catch {
-    // Thousands of brackets in each other.
-    return html`<pre class="body">${text}</pre>`;
-  }
-  return html`<div class="json"><${Part} value=${value} depth=${0} /></div>`;
-}
-
-/** @param {{value: Value, name?: string, depth: number}} props */
-function Part({ value, name, depth }) {
-  const [isOpen, setOpen] = useState(depth < 2);
-  const [members, more] = useSome(value.members ?? [], 100);
-  const label = name !== undefined && html`<span class="name">${name}</span>: `;
-  if (!value.members) {
-    const kind = value.text.startsWith('"') ? 'string' : 'word';
-    return html`<div>${label}<span class=${kind}>${value.text}</span></div>`;
-  }
-  const what = value.text === '{' ? `{ ${value.members.length} }` : `[ ${value.members.length} ]`;
-  return html`<details open=${isOpen} onToggle=${(/** @type {any} */ event) => setOpen(event.currentTarget.open)}>
-    <summary>${label}<span class="count">${what}</span></summary>
-    ${isOpen && members.map((member, i) => html`<${Part} key=${i} value=${member.value} name=${member.name} depth=${depth + 1} />`)}
-    ${isOpen && more}
-  </details>`;
-}
-
-/** @param {{raw: Uint8Array}} props */
-function Bytes({ raw }) {
-  const starts = Array.from({ length: Math.ceil(raw.length / 16) }, (_, line) => line * 16);
-  const [shown, more] = useSome(starts, 256);
-  const lines = shown.map((start) => {
-    const part = [...raw.subarray(start, start + 16)];
-    const hex = part.map((byte) => byte.toString(16).padStart(2, '0')).join(' ');
-    const text = part.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : '.')).join('');
-    return `${start.toString(16).padStart(6, '0')}  ${hex.padEnd(47)}  ${text}`;
-  });
-  return html`<pre class="hex">${lines.join('\n')}</pre>${more}`;
+/** @param {{message: Message, name?: string, cluster?: Cluster}} props */
+function Facts({ message, name, cluster }) {
+  const { queue = '', state, died, failures_left: left } = message;
+  const isDead = isDeadLetter(message);
+  return html`<dl>
+    ${queue !== name && html`<dt>Queue</dt><dd><a href=${to(['queues', queue])}>${queue}</a></dd>`}
+    <dt>Status</dt><dd><${Fate} message=${message} cluster=${cluster} /></dd>
+    <dt>Sent</dt><dd><${Moment} at=${message.sent_at} /></dd>
+    <dt>Deliveries</dt><dd>${count(message.attempt)}</dd>
+    <dt>Failures</dt>
+    <dd>${count(isDead && died ? died.failures : message.failures)}${left !== undefined && !isDead && ` (retries left: ${count(left)})`}</dd>
+    <dt>Priority</dt><dd>${count(message.priority)}</dd>
+    ${(message.key || message.labels) && html`<dt>Key and labels</dt><dd><${Tags} name=${queue} state=${state} message=${message} /></dd>`}
+    ${died && html`<dt>Source queue</dt><dd><a href=${to(['queues', died.queue])}>${died.queue}</a>, <${Moment} at=${died.at} /></dd>`}
+  </dl>`;
 }

@@ -2,12 +2,14 @@
 
 import { ask, at, now } from '../api.js';
 import { useLive } from '../live.js';
-import { Act, Empty, Fault, Moment, exactly, preview } from '../parts.js';
+import { Act, Empty, Fault, Moment, exactly } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { DASH, bytes, count, several, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
+import { preview } from './body.js';
 import { Causes } from './causes.js';
 import { Change } from './change.js';
+import { holder } from './worker.js';
 
 /** @typedef {import('../types.js').Message} Message */
 /** @typedef {import('../types.js').Messages} Messages */
@@ -189,9 +191,10 @@ function List({ name, state, messages, cluster, chosen, choose }) {
 /** @type {Record<State, string>} */
 const HEADINGS = { ready: 'Failures', delayed: 'Ready', in_flight: 'Worker', dead: 'Reason' };
 
-/** @param {{name: string, state: State, message: Message}} props */
+/** @param {{name: string, state?: State, message: Message}} props Without a state, the tags link to a search of all states. */
 export function Tags({ name, state, message }) {
-  const only = (/** @type {string} */ part, /** @type {string} */ value) => to(['queues', name, 'messages'], { state, [part]: value });
+  const only = (/** @type {string} */ part, /** @type {string} */ value) =>
+    state ? to(['queues', name, 'messages'], { state, [part]: value }) : to(['queues', name, 'search'], { [part]: value });
   const { key } = message;
   return html`${key && html`<a class="tag" href=${only('key', key)} title="Filter by this key">${key}</a>`}
   ${Object.entries(message.labels ?? {}).map(
@@ -204,15 +207,16 @@ export function Tags({ name, state, message }) {
  * @param {{message: Message, cluster?: Cluster}} props
  */
 export function Fate({ message, cluster }) {
-  const { state, failures, error, died } = message;
+  const { state, failures, error, died, finished } = message;
   const failed = failures > 0 && several(failures, 'failure');
   const why = error && html`<span class="error">${error}</span>`;
+  if (finished) return html`${outcome(finished)} <${Moment} at=${finished.at} />${failed && `, after ${failed}`} ${finished.outcome !== 'done' && why}`;
   if (state === 'delayed') return html`in ${span((message.ready_in_ms ?? 0) / 1_000)} ${failed && html`after ${failed}`} ${why}`;
   if (state === 'in_flight') {
     const left = span((message.lease_ends_in_ms ?? 0) / 1_000);
     return html`${holder(message, cluster)}, for <${Since} message=${message} />; ${left} left ${failed && html`after ${failed}`} ${why}`;
   }
-  if (state === 'dead') {
+  if (isDeadLetter(message)) {
     if (!died) return html`buried by a worker ${why}`;
     const reason = died.reason === 'rejected' ? 'rejected' : `failed ${several(died.failures, 'time')}`;
     return html`${reason}, <${Moment} at=${died.at} /> ${why}`;
@@ -220,21 +224,27 @@ export function Fate({ message, cluster }) {
   return html`${failed || 'no failures'} ${why}`;
 }
 
+/**
+ * In a dead-letter queue, a message is ready and its failures are counted anew.
+ * @param {Message} message
+ */
+export const isDeadLetter = ({ state, died, failures }) => state === 'dead' || (state === 'ready' && died !== undefined && failures === 0);
+
+/** How a message left a queue. @param {import('../types.js').Exit} exit */
+export const outcome = (exit) => (exit.moved_to ? `moved to ${exit.moved_to}` : exit.outcome === 'done' ? 'completed' : exit.outcome);
+
+/** A message's state in a word or two. @param {{message: Message}} props */
+export function StateTag({ message }) {
+  const { state, finished } = message;
+  const isDead = isDeadLetter(message);
+  const text = finished ? (finished.moved_to ? 'moved' : outcome(finished)) : isDead ? 'dead' : state?.replace('_', ' ');
+  return html`<span class=${isDead || text === 'dropped' || text === 'expired' ? 'tag warn' : 'tag'}>${text}</span>`;
+}
+
 /** For how long a worker has it. @param {{message: Message}} props */
 export function Since({ message: { held_since: since } }) {
   if (!since) return DASH;
   return html`<time datetime=${since} title=${exactly(since)}>${span((now() - Date.parse(since)) / 1_000)}</time>`;
-}
-
-/**
- * Who has a message.
- * @param {Message} message
- * @param {Cluster} [cluster]
- */
-export function holder({ held_by: client }, cluster) {
-  if (!client) return 'an HTTP worker';
-  const node = cluster?.members.find((member) => member.id === client.node)?.name ?? `node ${client.node}`;
-  return `connection ${client.connection} on ${node}`;
 }
 
 /** @param {{state: State, data: Messages, filter: URLSearchParams, name: string, managed?: boolean}} props */

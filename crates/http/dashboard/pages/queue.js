@@ -11,10 +11,13 @@ import { History } from './history.js';
 import { KeysPage } from './keys.js';
 import { MessagePage } from './message.js';
 import { MessagesPage } from './messages.js';
+import { Percentiles } from './percentiles.js';
 import { holdBack } from './queues.js';
+import { SearchPage } from './search.js';
 import { Send } from './send.js';
 import { SettingsPage } from './settings.js';
 import { deadLetters } from './status.js';
+import { WorkersPage } from './workers.js';
 
 /** @typedef {import('../types.js').Stats} Stats */
 /** @typedef {import('../types.js').Queue} Queue */
@@ -34,11 +37,14 @@ export function QueuePage({ name, rest, cluster }) {
     ${problem?.code === 'queue_not_found' && !queue
       ? html`<${Fault} problem=${problem} again=${again} />`
       : html`<nav class="tabs" aria-label=${name}>
-          ${tab('', 'Overview')}${tab('messages', 'Messages', { state: queue?.buried ? 'dead' : 'ready' })}${queue?.managed && tab('keys', 'Keys')}${tab('settings', 'Settings')}
+          ${tab('', 'Overview')}${tab('messages', 'Messages', { state: queue?.buried ? 'dead' : 'ready' })}${tab('search', 'Search')}
+          ${tab('workers', 'Workers')}${queue?.managed && tab('keys', 'Keys')}${tab('settings', 'Settings')}
         </nav>
         <${Fault} problem=${problem} again=${again} />
         ${page === 'messages' && !id && html`<${MessagesPage} name=${name} cluster=${cluster} queue=${queue} />`}
         ${page === 'messages' && id && html`<${MessagePage} key=${id} name=${name} id=${id} cluster=${cluster} managed=${queue?.managed} />`}
+        ${page === 'search' && html`<${SearchPage} name=${name} cluster=${cluster} />`}
+        ${page === 'workers' && html`<${WorkersPage} queue=${name} />`}
         ${page === 'keys' && html`<${KeysPage} name=${name} />`}
         ${page === 'settings' && queue && html`<${SettingsPage} queue=${queue} again=${again} />`}
         ${page === '' && data && html`<${Now} stats=${data} />`}`}`;
@@ -78,7 +84,7 @@ function Heading({ name, queue, again }) {
 }
 
 /** @param {{stats: Stats}} props */
-function Now({ stats: { queue, totals, per_minute: rates } }) {
+function Now({ stats: { queue, totals, per_minute: rates, wait, run } }) {
   const { name, settings, status } = queue;
   const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
   const dead = deadLetters(queue);
@@ -97,7 +103,8 @@ function Now({ stats: { queue, totals, per_minute: rates } }) {
     html`<p>Messages that exhaust their retries move to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
       <a href=${inState('dead')}>View dead letters</a></p>`}
     ${queue.managed
-      ? html`<h2>Rate per minute (5-minute average)</h2>
+      ? html`<${Percentiles} wait=${wait} run=${run} />
+          <h2>Rate per minute (5-minute average)</h2>
           <ul class="tiles">
             <${Tile} label="sent" value=${rate(rates?.sent)} />
             <${Tile} label="delivered" value=${rate(rates?.delivered)} />
@@ -107,7 +114,7 @@ function Now({ stats: { queue, totals, per_minute: rates } }) {
           </ul>
           <${History} name=${name} totals=${totals} />`
       : html`<section class="empty">
-          <p>This is a plain beanstalkd tube. Convert it to a managed queue to add history, retries and dead letters. Its
+          <p>This is a plain beanstalkd tube. Convert it to a managed queue to add statistics, retries and dead letters. Its
             workers need no changes.</p>
           <p><a href=${to(['queues', name, 'settings'])}>Convert to a queue</a></p>
         </section>`}`;
@@ -167,7 +174,7 @@ function DeleteQueue({ queue, close }) {
   };
   return html`<${Dialog} title=${`Delete ${name}`} close=${close} busy=${isBusy}>
     <form onSubmit=${drop}>
-      <p>This deletes the queue’s settings and history${there > 0 && html`, and <strong>${several(there, 'message')}</strong>, including
+      <p>This deletes the queue’s settings, statistics and message history${there > 0 && html`, and <strong>${several(there, 'message')}</strong>, including
         any in flight`}. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
       <${Field} label=${`Type ${name} to confirm`}>
         <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />

@@ -75,7 +75,7 @@ export function QueuesPage({ NewQueue }) {
       <${Tile} label="consumers waiting" value=${count(totals?.waiting)} hint="Workers and webhook senders" />
       <${Tile} label="sent per second" value=${rate(pace())} hint="Average since this page was opened, over at most three minutes" />
     </ul>
-    <${Filter} query=${query} />
+    <div class="filters"><${Filter} query=${query} /><${ById} /></div>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} groups=${data?.silent_groups} />
     ${problem?.code === 'not_allowed' && html`<${ByName} />`}
@@ -95,6 +95,17 @@ function ByName() {
       <input required value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} />
     <//>
     <button class="first">Open</button>
+  </form>`;
+}
+
+function ById() {
+  const open = (/** @type {any} */ event) => {
+    event.preventDefault();
+    go(to(['messages', event.target.elements.message.value.trim()]));
+  };
+  return html`<form class="filter" onSubmit=${open}>
+    <label>Message ID <input name="message" required placeholder="msg_41" size="12" /></label>
+    <button>Show timeline</button>
   </form>`;
 }
 
@@ -190,6 +201,7 @@ function Row({ queue, again }) {
     <td class="number" data-label="longest wait">${span(backlog(queue) ? queue.oldest_age_s : null)}</td>
     <td class="chart"><${Trend} values=${seen.get(name) ?? []} label=${`Messages in ${name} since this page was opened`} /></td>
     <td class="actions">
+      <a href=${to(['queues', name, 'search'])} aria-label=${`Search ${name}`}>Search</a>
       <${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting messages'}>
         ${isPaused ? 'Resume' : 'Pause'}<span class="hidden"> ${name}</span>
       <//>

@@ -47,7 +47,7 @@ export function Send({ name, close, like }) {
         <${Field} label="Key" hint="Groups messages for FIFO ordering and fairness."><input maxlength="128" value=${key} onInput=${input(setKey)} /><//>
       </div>
       <${Field} label="Labels" hint="One name=value pair per line"><textarea rows="2" spellcheck="false" value=${labels} onInput=${input(setLabels)}></textarea><//>
-      ${like && html`<p>The original, ${like.id}, is kept. Delete it if this message replaces it.</p>`}
+      ${like && !like.finished && html`<p>The original, ${like.id}, is kept. Delete it if this message replaces it.</p>`}
       <${Fault} problem=${problem} />
       <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Send</button></div>
     </form>

@@ -2,7 +2,7 @@
 
 import { ask, at, problemOf } from '../api.js';
 import { Act, Dialog, Fault, Field, say } from '../parts.js';
-import { several, span } from '../text.js';
+import { bytes, several, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { ConsumerSettings } from './consumer.js';
 
@@ -24,9 +24,13 @@ function formOf({ rate, per_key: keys, ...settings }) {
     'per_key.ordered': keys.ordered,
     'per_key.fair': keys.fair,
   };
-  const all = Object.entries({ ...settings, ...nested });
+  // The API omits the history settings when they are unset.
+  const all = Object.entries({ history_s: null, history_bytes: null, ...settings, ...nested });
   return Object.fromEntries(all.map(([name, value]) => [name, typeof value === 'boolean' ? value : String(value ?? '')]));
 }
+
+const HISTORY_BYTES_MIN = 65_536;
+const HISTORY_BYTES_DEFAULT = 2 ** 30;
 
 const TEXTS = new Set(['dead_letter_queue', 'exhausted']);
 
@@ -78,7 +82,7 @@ function Plain({ name, again }) {
       <li><${Act} kind="first" does=${() => make({})}>Convert with retries<//>
         <span>Released and timed-out jobs are retried with exponential backoff. After ${several(4, 'failure')}, a job is buried.</span></li>
       <li><${Act} does=${() => make({ max_retries: null, retry_delay_s: 0 })}>Convert for statistics only<//>
-        <span>Jobs behave as in beanstalkd. The tube records history and accepts messages over HTTP.</span></li>
+        <span>Jobs behave as in beanstalkd. The tube records statistics and accepts messages over HTTP.</span></li>
     </ul>
     <${Fault} problem=${problem} />
   </section>`;
@@ -104,7 +108,8 @@ function Managed({ name, version, settings, again }) {
   const save = async (/** @type {Event} */ event, isConfirmed = false) => {
     event.preventDefault();
     try {
-      const warning = json.retention_s && !isConfirmed ? await retentionWarning(name, json.retention_s) : '';
+      const discarded = json.retention_s && !isConfirmed ? await retentionWarning(name, json.retention_s) : '';
+      const warning = isConfirmed ? '' : `${discarded} ${historyWarning(base.form, form)}`.trim();
       setLoss(warning);
       if (warning) return;
       const headers = { 'if-match': `"${base.version}"` };
@@ -180,6 +185,13 @@ function Managed({ name, version, settings, again }) {
       ${tick('per_key.fair', 'Fair: serve keys round-robin, regardless of backlog')}
     </fieldset>
     <fieldset>
+      <legend>Message history</legend>
+      <div class="fields">
+        ${number('history_s', 'Keep history for, in seconds', historyHint(form))}
+        ${number('history_bytes', 'Maximum history size, in bytes', 'The oldest records are deleted first. Leave empty for 1 GiB.', HISTORY_BYTES_MIN)}
+      </div>
+    </fieldset>
+    <fieldset>
       <legend>Limits</legend>
       <div class="fields">
         ${number('max_messages', 'Maximum messages')}
@@ -223,6 +235,28 @@ async function retentionWarning(name, seconds) {
     if (['unanswered', 'route_not_found'].includes(problemOf(error).code)) return `${start} all older messages, which could not be counted.`;
     throw error;
   }
+}
+
+/** @param {Form} form */
+function historyHint({ history_s: seconds }) {
+  if (!seconds) return 'Off: finished messages and their attempts are not kept. Enter 86400 for one day.';
+  return `Finished messages and attempts are kept for ${span(Number(seconds))}. Shortening or clearing this deletes records.`;
+}
+
+/**
+ * Which history records a change deletes; empty if none.
+ * @param {Form} from
+ * @param {Form} to
+ */
+function historyWarning(from, to) {
+  if (!from.history_s) return '';
+  if (!to.history_s) return 'Turning history off deletes all records of finished messages and attempts.';
+  const size = (/** @type {Form} */ form) => Number(form.history_bytes || HISTORY_BYTES_DEFAULT);
+  const parts = [
+    Number(to.history_s) < Number(from.history_s) && `records older than ${span(Number(to.history_s))}`,
+    size(to) < size(from) && `the oldest records beyond ${bytes(size(to))}`,
+  ].filter(Boolean);
+  return parts.length ? `Reducing history deletes ${parts.join(', and ')}.` : '';
 }
 
 /** @param {{count: number}} props */

@@ -1,0 +1,96 @@
+// Finds the messages of a queue in any state, including finished ones. The query is part of the URL.
+
+import { Empty, Fault, Moment, exactly } from '../parts.js';
+import { go, route, to } from '../route.js';
+import { bytes, count, several } from '../text.js';
+import { html, useLayoutEffect, useRef } from '../ui.js';
+import { preview } from './body.js';
+import { Fate, StateTag, Tags } from './messages.js';
+import { useSearch } from './scan.js';
+
+/** @typedef {import('../types.js').Cluster} Cluster */
+
+const STATES = { '': 'any', finished: 'finished', in_flight: 'in flight', ready: 'ready', delayed: 'delayed', dead: 'dead' };
+
+/** @param {{name: string, cluster?: Cluster}} props */
+export function SearchPage({ name, cluster }) {
+  const { query } = route.value;
+  const { found, problem, isRunning, restart, resume } = useSearch(name, query);
+  const search = (/** @type {Record<string, string>} */ next) => {
+    const address = to(['queues', name, 'search'], next);
+    if (address === to(['queues', name, 'search'], query)) restart();
+    else go(address);
+  };
+  const nothing = found?.next ? 'No matches so far. The search is not complete.' : 'No matching messages.';
+  return html`<${Form} key=${query.toString()} query=${query} search=${search} />
+    <${Fault} problem=${problem} again=${resume} />
+    ${found?.messages.length
+      ? html`<p class="quiet"><${Coverage} name=${name} history=${found.history} /></p>
+          <${Results} name=${name} messages=${found.messages} cluster=${cluster} />`
+      : found && html`<${Empty}><strong>${nothing}</strong> <${Coverage} name=${name} history=${found.history} /><//>`}
+    <p class="pages" role="status">
+      ${isRunning && html`<span>Searching…</span>`}
+      ${found && html`<span>${count(found.messages.length)} found, ${several(found.examined, 'record')} scanned</span>`}
+      ${found?.next && !isRunning && !problem && html`<button type="button" onClick=${resume}>Continue search</button>`}
+    </p>`;
+}
+
+/** @param {{query: URLSearchParams, search: (query: Record<string, string>) => void}} props */
+function Form({ query, search }) {
+  const first = useRef(/** @type {HTMLInputElement | null} */ (null));
+  // Browsers honor `autofocus` only once per page load.
+  useLayoutEffect(() => first.current?.focus(), []);
+  const submit = (/** @type {any} */ event) => {
+    event.preventDefault();
+    const fields = [...new FormData(event.target)].map(([field, value]) => [field, String(value).trim()]);
+    const { label, ...next } = Object.fromEntries(fields);
+    const [labelName, ...value] = label.split('=');
+    search(label ? { ...next, [`label.${labelName}`]: value.join('=') } : next);
+  };
+  const label = [...query].find(([field]) => field.startsWith('label.'))?.join('=').slice('label.'.length);
+  const text = (/** @type {string} */ field) => query.get(field) ?? '';
+  return html`<form class="filter" role="search" onSubmit=${submit}>
+    <label>Body contains <input name="text" ref=${first} maxlength="1000" defaultValue=${text('text')} /></label>
+    <label>Label <input name="label" size="14" placeholder="name=value" pattern="[^=]+=.+" defaultValue=${label ?? ''} /></label>
+    <label>Key <input name="key" size="10" defaultValue=${text('key')} /></label>
+    <label>Error contains <input name="error" size="14" maxlength="200" defaultValue=${text('error')} /></label>
+    <label>Message ID <input name="id" size="10" defaultValue=${text('id')} /></label>
+    <label>State
+      <select name="state">
+        ${Object.entries(STATES).map(([state, words]) => html`<option value=${state} defaultSelected=${state === text('state')}>${words}</option>`)}
+      </select>
+    </label>
+    <button class="first">Search</button>
+  </form>`;
+}
+
+/**
+ * Without this, an empty result would suggest that the message never existed.
+ * @param {{name: string, history: import('../types.js').Coverage}} props
+ */
+function Coverage({ name, history: { complete_since: since, suspended } }) {
+  if (suspended) return 'History is suspended for lack of disk space, so finished messages are not being kept.';
+  if (since) return `History is complete since ${exactly(since)}. Messages that finished earlier may be missing.`;
+  return html`${name} keeps no history, so finished messages cannot be found. <a href=${to(['queues', name, 'settings'])}>Turn on history</a>`;
+}
+
+/** @param {{name: string, messages: import('../types.js').Message[], cluster?: Cluster}} props */
+function Results({ name, messages, cluster }) {
+  return html`<table class="list messages">
+    <thead><tr><th scope="col">Message</th><th scope="col">State</th><th scope="col">Sent</th><th scope="col">Details</th></tr></thead>
+    <tbody>
+      ${messages.map(
+        (message) => html`<tr key=${message.id}>
+          <th scope="row">
+            <a href=${to(['queues', name, 'messages', message.id])}>${message.id}</a>
+            <${Tags} name=${name} message=${message} />
+            <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}; ${message.finished?.has_body === false ? 'not kept' : 'open the message to view it'}`}</code>
+          </th>
+          <td class="state"><${StateTag} message=${message} /></td>
+          <td class="sent"><${Moment} at=${message.sent_at} /></td>
+          <td><${Fate} message=${message} cluster=${cluster} /></td>
+        </tr>`,
+      )}
+    </tbody>
+  </table>`;
+}

@@ -1,0 +1,75 @@
+// The attempts of a message and its moves between queues, in order.
+
+import { exactly } from '../parts.js';
+import { useSome } from '../some.js';
+import { millis, several } from '../text.js';
+import { html } from '../ui.js';
+import { Since, outcome } from './messages.js';
+import { describe, holder } from './worker.js';
+
+/** @typedef {import('../types.js').Timeline} Timeline */
+/** @typedef {import('../types.js').Cluster} Cluster */
+/** @typedef {{at: string, what: string, queue?: string, took?: unknown, worker?: string, status?: number, error?: string}} Step */
+
+/**
+ * @param {Timeline} timeline
+ * @param {Cluster} [cluster]
+ * @returns {Step[]}
+ */
+function stepsOf({ message, attempts, exits }, cluster) {
+  const tried = attempts.map((attempt) => ({
+    order: attempt.number,
+    at: attempt.started_at,
+    what: `Attempt ${attempt.number}: ${attempt.outcome === 'done' ? 'succeeded' : attempt.outcome.replace('_', ' ')}`,
+    queue: attempt.queue,
+    took: millis(attempt.duration_ms),
+    worker: attempt.worker && describe(attempt.worker),
+    status: attempt.http_status,
+    error: attempt.error,
+  }));
+  const left = exits.map((exit) => ({ order: exit.attempts, at: exit.at, what: capitalize(outcome(exit)), queue: exit.queue }));
+  // Times can be equal, so attempt numbers decide. The sort is stable, which keeps an exit after its last attempt.
+  const ended = [...tried, ...left].sort((a, b) => a.order - b.order);
+  if (!message) return ended;
+  const steps = [{ at: message.sent_at, what: 'Sent' }, ...ended];
+  if (!message.held_since) return steps;
+  const running = { at: message.held_since, what: `Attempt ${message.attempt}: running`, queue: message.queue };
+  return [...steps, { ...running, took: html`<${Since} message=${message} />`, worker: holder(message, cluster) }];
+}
+
+/** @param {string} text */
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/** @param {{timeline: Timeline, cluster?: Cluster}} props */
+export function TimelineTable({ timeline, cluster }) {
+  const [steps, more] = useSome(stepsOf(timeline, cluster), 100);
+  const missing = timeline.missing_attempts;
+  if (steps.length === 0) return null;
+  return html`<section aria-label="Timeline">
+    <div class="title"><h3>Timeline</h3></div>
+    <table class="list timeline">
+      <thead>
+        <tr>
+          <th scope="col">Event</th><th scope="col">Time</th><th scope="col">Queue</th>
+          <th scope="col" class="number">Duration</th><th scope="col">Worker</th><th scope="col">Result</th>
+        </tr>
+      </thead>
+      <tbody>${steps.map((step) => html`<${Row} step=${step} />`)}</tbody>
+    </table>
+    <p class="pages">${more}${missing > 0 && html`<span>History has no record of ${several(missing, 'attempt')}.</span>`}</p>
+  </section>`;
+}
+
+/** @param {{step: Step}} props */
+function Row({ step: { at, what, queue, took, worker, status, error } }) {
+  // The error of a webhook attempt usually begins with its status.
+  const code = status && !error?.includes(`HTTP ${status}`) && `HTTP ${status} `;
+  const cell = (/** @type {unknown} */ content, /** @type {string} */ before, kind = 'wrap') =>
+    content ? html`<td class=${kind}><span class="before">${before}</span>${content}</td>` : html`<td class="nothing"></td>`;
+  return html`<tr>
+    <th scope="row">${what}</th>
+    <td><time datetime=${at}>${exactly(at)}</time></td>
+    ${cell(queue, 'in ')}${cell(took, 'for ', 'number')}${cell(worker, 'by ')}
+    ${cell((code || error) && html`${code}<span class="error">${error}</span>`, '')}
+  </tr>`;
+}
