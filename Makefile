@@ -15,7 +15,7 @@ SEED ?= 1
 SECONDS ?= 60
 CRATES ?= service
 
-.PHONY: help run test quick check build install bench bench-peers bench-scale bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check
+.PHONY: help run test quick check build install bench bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check
 
 define HELP
 Build and run
@@ -59,6 +59,7 @@ Benchmarks (BENCH="..." passes further arguments)
   bench-peers      Compare Trellis with other durable queues; 15 minutes, or hours with FULL=1 (PEERS="redis etcd"
                    LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3)
   bench-scale      Measure with many tubes, connections and jobs (ONLY="ready storms" JOBS=10000000 GONE=5000000 MINUTES=10)
+  bench-history    Measure lookups, memory and throughput with message history; 10 minutes, needs root (BASELINE=binary)
   bench-micro      Measure the time and allocations of apply, encoding, decoding and the log (BENCH="apply put")
 endef
 
@@ -165,6 +166,11 @@ kustomize:
 bench: build
 	@sh tests/scripts/install.sh test
 	@. tests/scripts/cache.sh; $(CARGO) run --quiet --release --package trellis-bench --bin trellis-bench -- side-by-side --trellis "$$CARGO_TARGET_DIR/release/trellis" $(BENCH)
+
+bench-history: build
+	@sh tests/scripts/install.sh memory
+	@$(CARGO) build --quiet --release --package trellis-bench --bin trellis-bench
+	@. tests/scripts/cache.sh; python3 -B tests/memory/history.py "$$CARGO_TARGET_DIR/release/trellis" "$$CARGO_TARGET_DIR/release/trellis-bench" $(BASELINE)
 
 # SECONDS and ROUNDS are passed on only if the user set them, because the benchmark has its own defaults.
 asked = $(if $(filter command environment,$(firstword $(origin $(1)))),$($(1)))

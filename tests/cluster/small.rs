@@ -134,9 +134,7 @@ fn history_gives_way_to_jobs_on_small_disks() {
     }
     let binary = trellis_binary().expect("the binary was built");
     let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
-    let mut address = machines.nodes.admin_address(0);
-    address.set_port(address.port() + 1);
-    let api = user_at(address);
+    let api = user_at(SmallMachines::api_address(&machines.nodes));
     api.does("PUT", "/queues/default", json!({"history_s": 3_600}));
     let history = || api.does("GET", "/queues/default/search?id=1", Value::Null)["history"].take();
     // More than the disks could keep, and no put is refused.

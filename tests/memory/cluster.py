@@ -32,7 +32,8 @@ def wait_for(what: str, condition: Callable[[], bool], seconds: float = 120) -> 
 
 
 class Node:
-    def __init__(self, binary: str, directory: Path, number: int) -> None:
+    def __init__(self, binary: str, directory: Path, number: int, limit_mib: int) -> None:
+        self.limit_mib = limit_mib
         self.name = f"n{number}"
         self.port = 11300 + 10 * number
         self.admin, self.api, self.adf = self.port + 2, self.port + 3, self.port + 5
@@ -56,7 +57,7 @@ class Node:
         self.command = [binary, "serve", *(f"--set={key}={value}" for key, value in settings.items())]
 
     def create_cgroup(self) -> None:
-        limit = LIMIT_MIB << 20
+        limit = self.limit_mib << 20
         if self.is_v1:
             memory, swap, swap_limit = "memory.limit_in_bytes", "memory.memsw.limit_in_bytes", limit
         else:
@@ -117,8 +118,8 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, binary: str, directory: Path) -> None:
-        self.nodes = [Node(binary, directory, number) for number in range(3)]
+    def __init__(self, binary: str, directory: Path, limit_mib: int = LIMIT_MIB) -> None:
+        self.nodes = [Node(binary, directory, number, limit_mib) for number in range(3)]
         self.leader = self.nodes[0]
         self.closed = threading.Event()
 

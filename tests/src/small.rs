@@ -1,5 +1,6 @@
 use std::{
     fs, io,
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -72,9 +73,20 @@ impl SmallMachines {
         Ok(machines)
     }
 
+    /// The address of the first node's HTTP API.
+    #[must_use]
+    pub fn api_address(nodes: &Nodes) -> SocketAddr {
+        let clients = nodes.address(0);
+        (clients.ip(), clients.port() + 3).into()
+    }
+
     fn prepare(binary: &Path) -> Self {
+        let mut nodes = Nodes::prepare(3, binary);
+        let api = Self::api_address(&nodes).to_string();
+        let setting = ("TRELLIS_API_LISTEN".to_owned(), api);
+        nodes.launch(0).variables.push(setting);
         Self {
-            nodes: Nodes::prepare(3, binary),
+            nodes,
             disks: Vec::new(),
             groups: Vec::new(),
         }

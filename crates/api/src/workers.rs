@@ -99,7 +99,7 @@ pub struct WorkerQuery {
 pub struct Workers {
     /// Those with the longest-running deliveries first.
     pub workers: Vec<ActiveWorker>,
-    /// Whether there are more workers, or more deliveries than the 100,000 that were examined.
+    /// Whether there are more workers, or more deliveries or watched tubes than the 100,000 that were examined.
     pub more: bool,
     /// Groups that did not respond, whose data is missing. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

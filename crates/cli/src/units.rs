@@ -124,6 +124,16 @@ pub(crate) fn rate(text: &str) -> Result<Limit<Rate>, String> {
     })
 }
 
+/// A duration in seconds, or `off`.
+pub(crate) fn history(text: &str) -> Result<Limit<u32>, String> {
+    match text {
+        "off" | "none" | "0" => Ok(None),
+        _ => seconds(text)
+            .map(Some)
+            .map_err(|error| format!("{error}, or `off`")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};

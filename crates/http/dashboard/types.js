@@ -119,7 +119,7 @@
 
 /** @typedef {{complete_since?: string, bytes: number, suspended: boolean, summary: string}} Coverage */
 
-/** @typedef {Messages & {history: Coverage}} SearchResults */
+/** @typedef {Messages & {without_body: number, history: Coverage}} SearchResults */
 
 /** @typedef {{messages: Message[], next?: string, examined: number}} Messages */
 

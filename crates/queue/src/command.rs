@@ -203,4 +203,6 @@ pub enum Setting {
     FeatureLevel(u32),
     /// The most bytes of message history in all queues; 0 suspends recording. Feature level 3.
     ArchiveBytesMax(u64),
+    /// Identifies the cluster. If it changes, after a restore or recovery, history has a gap until now. Feature level 3.
+    ArchiveCluster(u64),
 }

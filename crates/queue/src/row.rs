@@ -89,6 +89,8 @@ pub struct MetaRow {
     pub first_level_3_job: u64,
     /// See [`Setting`](crate::Setting). `None` until the leader sets it.
     pub archive_bytes_max: Option<u64>,
+    /// See [`Setting`](crate::Setting). 0 until the leader sets it.
+    pub archive_cluster: u64,
 }
 
 impl MetaRow {

@@ -201,8 +201,16 @@ impl LocalQueues {
         &self,
         read: impl FnOnce(&StateView<'_>) -> R + Send + 'static,
     ) -> Result<R, Problem> {
+        self.read_after(self.catch_up().await?, read).await
+    }
+
+    /// As [`Self::read_linearizable`], for further reads of a request that has caught up at the time `at`.
+    pub(crate) async fn read_after<R: Send + 'static>(
+        &self,
+        at: Timestamp,
+        read: impl FnOnce(&StateView<'_>) -> R + Send + 'static,
+    ) -> Result<R, Problem> {
         let core = self.node()?.core().clone();
-        let at = self.catch_up().await?;
         // Reads and `apply` share a lock, so this may block.
         let reading = trellis_node::blocking(move || {
             Ok(core.look(|machine| {

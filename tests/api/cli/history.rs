@@ -229,6 +229,26 @@ fn a_dead_letter_is_found_once_in_each_stage_of_its_life() {
 }
 
 #[test]
+fn a_search_counts_the_messages_whose_body_it_could_not_read() {
+    let shell = Shell::new();
+    shell.ok("queues create q --history 1h --history-bytes 64KiB --max-retries 0");
+    shell
+        .run("queues send q --raw", "x".repeat(40_000))
+        .has(0, "msg_1");
+    shell.ok(&format!("queues fail q {}", shell.lease("q")));
+    shell
+        .ok("queues search q --text x")
+        .has(0, "1 message could not be searched");
+    assert_eq!(
+        shell.get("q/search?reason=attempts")["messages"][0]["id"],
+        "msg_1"
+    );
+    shell
+        .run("queues resend q msg_1", "")
+        .has(1, "was not kept");
+}
+
+#[test]
 fn pages_list_each_message_once() {
     let shell = Shell::new();
     // Small segments.

@@ -48,6 +48,7 @@ impl Comparison {
             depth,
             body_bytes: self.body_bytes,
             tubes: 1,
+            tube: None,
             roam: 0,
             rate: None,
             warm_up: self.warm_up,

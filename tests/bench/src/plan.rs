@@ -44,6 +44,9 @@ pub(crate) struct Load {
     /// Tubes, used by the connections in turn. With `delivery` each pair has its own.
     #[arg(long, default_value_t = 1)]
     pub(crate) tubes: usize,
+    /// Use this tube or queue instead of a new one.
+    #[arg(long, conflicts_with = "tubes")]
+    pub(crate) tube: Option<String>,
     /// Before each put, go to the next of so many tubes, named roam-0, roam-1, ...; 0: stay. With `put` only.
     #[arg(long, default_value_t = 0)]
     pub(crate) roam: usize,

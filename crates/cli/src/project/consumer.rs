@@ -121,6 +121,9 @@ fn consumer_field(key: &str, value: Value) -> Result<Value, String> {
 fn setting(key: &str, value: Value) -> Result<Value, String> {
     let named = |reason: String| format!("{key}: {reason}");
     let value = match value {
+        // Here null deletes the history, which is the opposite of `unlimited`.
+        Value::String(text) if key == "history_s" => json!(units::history(&text).map_err(named)?),
+        Value::String(text) if key == "history_bytes" => units::bytes(&text).map_err(named)?.into(),
         // TOML has no null.
         Value::String(text) if text.is_empty() || text == UNLIMITED => Value::Null,
         Value::String(text) if key.ends_with("_s") => units::seconds(&text).map_err(named)?.into(),

@@ -365,6 +365,7 @@ body = { kind = "daily" }
             ("retention = 'soon'", 3, "retention_s: invalid duration"),
             ("retention = 1\nretention_s = 1", 3, "the same setting"),
             ("rate = { starts = 0 }", 3, "rate.starts"),
+            ("history = 'unlimited'", 3, "history_s: invalid duration"),
             ("max_bytes = nan", 3, "max_bytes"),
             ("headers = { a = 'b' }", 3, "headers requires url"),
             ("[[queues.producer]]", 3, "unknown key \"producer\""),

@@ -23,7 +23,7 @@ use crate::{
     args::CommonArgs,
     client::{ClientError, queue_name},
     exit::Failure,
-    output::{milliseconds, one_line, print, table::aligned, value_text},
+    output::{message_count, milliseconds, one_line, print, table::aligned, value_text},
 };
 
 /// After this time, a search prints what it has and a cursor.
@@ -149,17 +149,19 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
         },
     };
     let (limit, deadline) = (args.page.limit as usize, Instant::now() + SEARCH_TIME);
-    let (mut messages, mut examined) = (Vec::new(), 0);
+    let (mut messages, mut examined, mut without_body) = (Vec::new(), 0, 0);
     let results = loop {
         query.list.limit = Some(limit - messages.len());
         let request = SearchMessages::request(queue.clone(), ()).with_query(query.clone());
         let mut page = client.call(&request)?.parse()?;
         messages.append(&mut page.messages);
         examined += page.examined;
+        without_body += page.without_body;
         if page.next.is_none() || messages.len() >= limit || Instant::now() >= deadline {
             break SearchResults {
                 messages,
                 examined,
+                without_body,
                 ..page
             };
         }
@@ -175,6 +177,10 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
         ([], Some(_)) => format!("no matching messages among the first {examined}\n"),
         (messages, _) => table(messages),
     };
+    if without_body > 0 {
+        let count = message_count(without_body as u64);
+        text += &format!("{count} could not be searched, because history does not have the body\n");
+    }
     text += &format!("{}\n", results.history.summary);
     text.extend(
         results

@@ -10,7 +10,7 @@ use trellis_api::{
 use crate::{
     client::ClientError,
     output::{duration, json::plain_text},
-    units::{Limit, age, bytes, limit, rate, seconds, size},
+    units::{Limit, age, bytes, history, limit, rate, seconds, size},
 };
 
 /// The number of retry delays listed before the ellipsis.
@@ -150,15 +150,6 @@ impl SettingsArgs {
             history_s: history,
             history_bytes: history_bytes.map(Some),
         })
-    }
-}
-
-fn history(text: &str) -> Result<Limit<u32>, String> {
-    match text {
-        "off" | "none" | "0" => Ok(None),
-        _ => seconds(text)
-            .map(Some)
-            .map_err(|error| format!("{error}, or `off`")),
     }
 }
 

@@ -54,5 +54,6 @@ export function useSearch(name, query) {
  */
 function append(found, page) {
   const byId = new Map([...(found?.messages ?? []), ...page.messages].map((message) => [message.id, message]));
-  return { ...page, messages: [...byId.values()], examined: (found?.examined ?? 0) + page.examined };
+  const total = (/** @type {'examined' | 'without_body'} */ field) => (found?.[field] ?? 0) + page[field];
+  return { ...page, messages: [...byId.values()], examined: total('examined'), without_body: total('without_body') };
 }

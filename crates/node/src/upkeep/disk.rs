@@ -50,7 +50,7 @@ impl DiskMark {
     }
 
     /// From here on a volume has room for whatever comes: a quarter above the mark.
-    fn clear(self, space: DiskSpace) -> u64 {
+    pub(super) fn clear(self, space: DiskSpace) -> u64 {
         let mark = self.of(space);
         mark.saturating_add(mark / 4)
     }
@@ -144,25 +144,6 @@ pub(crate) fn entries_room(mark: DiskMark, voters: &[(DiskSpace, u64)]) -> u64 {
     rooms.get(rooms.len() / 2).copied().unwrap_or(u64::MAX)
 }
 
-/// The limit to set for message history, if `current` no longer fits the voters' disks.
-///
-/// History may be as large as the least free space above the threshold. So it shrinks as jobs fill a disk, is gone before
-/// a put is refused, and leaves room for its own copy in a snapshot. The limit is set lower than that, so that it need not
-/// follow every small change.
-pub(crate) fn archive_limit(
-    mark: DiskMark,
-    voters: &[DiskSpace],
-    current: Option<u64>,
-) -> Option<u64> {
-    const STEP_BYTES: u64 = 1024 * 1024;
-    let known = voters.iter().filter_map(|space| space.known());
-    let room = known
-        .map(|space| space.free.saturating_sub(mark.clear(space)))
-        .min()?;
-    let fits = |limit: u64| limit <= room && room / 2 <= limit.saturating_add(STEP_BYTES);
-    (!current.is_some_and(fits)).then_some(room / 4 * 3 / STEP_BYTES * STEP_BYTES)
-}
-
 /// How long a voter may be short of disk before it is left out. Its log takes up to an eighth of the volume, so a
 /// snapshot and a purge usually end the shortage within seconds, and its clients need not be disconnected.
 pub(crate) const RECLAIM_GRACE: Duration = Duration::from_secs(10);
@@ -180,28 +161,6 @@ pub(crate) fn grace_room(mark: DiskMark, space: DiskSpace, elapsed: Duration, ta
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn history_is_limited_to_the_least_free_space() {
-        const MIB: u64 = 1024 * 1024;
-        // The threshold is 1024 MiB, and 1280 MiB clear it.
-        let space = |free| DiskSpace {
-            free: free * MIB,
-            total: 100_000 * MIB,
-        };
-        let limit = |free, current: Option<u64>| {
-            let voters = [space(50_000), space(free), DiskSpace::default()];
-            let current = current.map(|limit| limit * MIB);
-            archive_limit(DiskMark::default(), &voters, current).map(|limit| limit / MIB)
-        };
-        assert_eq!(limit(5_280, None), Some(3_000));
-        assert_eq!(limit(4_300, Some(3_000)), None);
-        assert_eq!(limit(7_000, Some(3_000)), None);
-        assert_eq!(limit(3_280, Some(3_000)), Some(1_500));
-        assert_eq!(limit(1_280, Some(1_500)), Some(0));
-        assert_eq!(limit(1_281, Some(0)), None);
-        assert_eq!(limit(1_380, Some(0)), Some(75));
-    }
 
     const MIB: u64 = 1024 * 1024;
 

@@ -3,6 +3,7 @@
 //!
 //! Source: design 10, 11 and 13.
 
+mod archive;
 pub(crate) mod bounds;
 pub(crate) mod digests;
 pub(crate) mod disk;
@@ -23,7 +24,7 @@ pub(crate) mod upgrade;
 pub(crate) use bounds::Bounds;
 pub(crate) use digests::{DigestSample, Digests};
 pub use disk::{DiskMark, DiskSpace};
-pub(crate) use disk::{DiskWatch, RECLAIM_GRACE, archive_limit, entries_room, grace_room};
+pub(crate) use disk::{DiskWatch, RECLAIM_GRACE, entries_room, grace_room};
 pub(crate) use divergence::{Difference, DivergenceDetector, Judgement};
 pub use health::{CHECKS, Check, Health};
 pub use leaving::DRAINED;

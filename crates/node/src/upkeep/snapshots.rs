@@ -134,8 +134,8 @@ impl SnapshotPolicy {
             && self
                 .compacted
                 .is_none_or(|(begun, _)| view.now >= begun + SNAPSHOT_INTERVAL_HURRIED);
-        let due = (view.short_of_disk && is_worth_it)
-            || ((view.feeds_laggard || view.limits_history) && is_waste);
+        let needs_room = view.short_of_disk || (view.limits_history && is_waste);
+        let due = (needs_room && is_worth_it) || (view.feeds_laggard && is_waste);
         if due {
             self.compacted = Some((view.now, view.jobs));
         }

@@ -23,7 +23,7 @@ use trellis_types::NodeId;
 
 use super::{
     Bounds, DiskSpace, DiskWatch, LogView, Progress, RECLAIM_GRACE, Seen, SnapshotPolicy,
-    StallVerdict, StallWatch, archive_limit, entries_room, grace_room,
+    StallVerdict, StallWatch, archive::ArchiveWatch, entries_room, grace_room,
 };
 use crate::membership::{
     SharedState, Stage,
@@ -34,7 +34,7 @@ use crate::membership::{
 const PACE: Duration = Duration::from_millis(250);
 
 /// What was told of a voter's disk counts for so long: more than a new leader takes to hear of all.
-const DISK_COUNTS_FOR: Duration = Duration::from_secs(5);
+pub(super) const DISK_COUNTS_FOR: Duration = Duration::from_secs(5);
 
 /// What a job takes on disk beside its body, about.
 const JOB_BYTES: u64 = 128;
@@ -86,6 +86,7 @@ async fn look_after_disk(state: Arc<SharedState>, consensus: Consensus) {
         state,
         consensus,
     };
+    let mut archive = ArchiveWatch::default();
     let mut ticks = interval(PACE);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -97,7 +98,9 @@ async fn look_after_disk(state: Arc<SharedState>, consensus: Consensus) {
         keeper.step_down().await;
         keeper.watch_disks().await;
         keeper.watch_bounds().await;
-        keeper.watch_archive().await;
+        if keeper.leads_since.is_some() {
+            archive.look(&keeper.state, &keeper.consensus).await;
+        }
         keeper.save_and_purge().await;
         keeper.note_members().await;
     }
@@ -365,39 +368,6 @@ impl Keeper {
                     "cannot update the cluster's capacity limits; will retry"
                 );
             }
-        }
-    }
-
-    /// The leader limits message history to what the voters' disks can spare.
-    async fn watch_archive(&self) {
-        let (kept, current) = self
-            .consensus
-            .with_machine(|machine| machine.archive_bytes());
-        // Without records the cluster may be below feature level 3.
-        if self.leads_since.is_none() || (kept == 0 && current.is_none()) {
-            return;
-        }
-        let disk = |id| {
-            let (seen, age) = self.state.table.get(id)?;
-            (age <= DISK_COUNTS_FOR).then_some(seen.disk)
-        };
-        let voters = self.consensus.membership().all_voters();
-        let disks: Vec<_> = voters.into_iter().filter_map(disk).collect();
-        // One command deletes only so many segments.
-        let unfinished = current.filter(|limit| kept > *limit);
-        let Some(limit) = archive_limit(self.state.disk_mark, &disks, current).or(unfinished)
-        else {
-            return;
-        };
-        if limit < kept {
-            warn!(
-                kept,
-                limit, "deleting the oldest message history for lack of disk space"
-            );
-        }
-        let command = vec![LeaderCommand::Set(Setting::ArchiveBytesMax(limit))];
-        if let Err(error) = changes::propose(&self.state, command).await {
-            warn!(error, "cannot limit message history; will retry");
         }
     }
 

@@ -51,6 +51,7 @@ fn fingerprint(row: &Row) -> u64 {
             hash.added(2, row.health_confirmed.0);
             hash.added(3, row.first_level_3_job);
             hash.added_option(4, row.archive_bytes_max);
+            hash.added(5, row.archive_cluster);
             hash.end()
         }
         Row::Tube(row) => {

@@ -35,6 +35,7 @@ impl Machine {
                     self.trim_to_budget();
                 }
             }
+            Setting::ArchiveCluster(cluster) => self.set_archive_cluster(cluster),
             Setting::FeatureLevel(level) => {
                 let was_below = !self.at_level_3();
                 self.meta.raise_level(level);

@@ -24,6 +24,7 @@ pub fn encode_leader(command: &LeaderCommand) -> Bytes {
                 Setting::TubesMax(max) => Value::TubesMax(max),
                 Setting::WatchNamesMax(max) => Value::WatchNamesMax(max),
                 Setting::ArchiveBytesMax(max) => Value::ArchiveBytesMax(max),
+                Setting::ArchiveCluster(cluster) => Value::ArchiveCluster(cluster),
                 Setting::FeatureLevel(level) => Value::FeatureLevel(level),
             };
             Command::Set(pb::Setting { value: Some(value) })
@@ -67,6 +68,7 @@ pub fn decode_leader(raw: &Bytes) -> Result<LeaderCommand, BadFrame> {
             Value::TubesMax(max) => Setting::TubesMax(max),
             Value::WatchNamesMax(max) => Setting::WatchNamesMax(max),
             Value::ArchiveBytesMax(max) => Setting::ArchiveBytesMax(max),
+            Value::ArchiveCluster(cluster) => Setting::ArchiveCluster(cluster),
             Value::FeatureLevel(level) => Setting::FeatureLevel(level),
         }),
         Command::RetireNode(node) => LeaderCommand::RetireNode(NodeId(node)),

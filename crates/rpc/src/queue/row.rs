@@ -89,6 +89,7 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, BadRow> {
             health_confirmed: Timestamp(row.health_confirmed),
             first_level_3_job: row.first_level_3_job,
             archive_bytes_max: row.archive_bytes_max,
+            archive_cluster: row.archive_cluster,
         }),
         Wire::Tube(row) => Row::Tube(TubeRow {
             id: TubeId(row.id),
@@ -153,6 +154,7 @@ fn meta(row: &MetaRow) -> pb::MetaRow {
         fault_sequence: row.fault_sequence,
         health_confirmed: row.health_confirmed.0,
         archive_bytes_max: row.archive_bytes_max,
+        archive_cluster: row.archive_cluster,
         first_level_3_job: row.first_level_3_job,
     }
 }
@@ -350,6 +352,7 @@ mod tests {
                 fault_sequence: 0,
                 first_level_3_job: 0,
                 archive_bytes_max: Some(0),
+                archive_cluster: 18,
                 health_confirmed: Timestamp(0),
             }),
             Row::Tube(TubeRow {

@@ -5,13 +5,35 @@ use trellis_api::{
     messages::{Encoding, Message},
 };
 use trellis_node::StoredRecord;
-use trellis_queue::managed::{ArchiveView, Attempt, Exit, ExitReason, MessageView, Phase, Record};
+use trellis_queue::{
+    TubeId,
+    managed::{
+        ArchiveView, Attempt,
+        AttemptOutcome::{Disconnected, Failed, Rejected, TimedOut},
+        Death, Exit, ExitReason, MessageView, Phase, Reason, Record,
+    },
+};
 use trellis_types::{Seconds, Timestamp, TubeName};
 
 use crate::{calendar::Calendar, messages::render};
 
 /// A finished message in the form that filters take. Its phase has no meaning.
 pub(super) fn view(queue: &TubeName, record: &Record, exit: &Exit) -> MessageView {
+    // A failure and the death that it causes share a record.
+    let may_have_died = matches!(exit.reason, ExitReason::Dropped | ExitReason::Moved(_));
+    let reason = match record.attempt.as_ref().map(|attempt| attempt.outcome) {
+        Some(Rejected) => Some(Reason::Rejected),
+        Some(Failed | TimedOut | Disconnected) => Some(Reason::Retries),
+        _ => None,
+    };
+    let death = reason.filter(|_| may_have_died).map(|reason| Death {
+        queue: queue.clone(),
+        tube: TubeId(0),
+        reason,
+        at: record.at,
+        failures: exit.failures,
+        attempt: exit.attempts,
+    });
     MessageView {
         job: record.job,
         queue: queue.clone(),
@@ -28,7 +50,7 @@ pub(super) fn view(queue: &TubeName, record: &Record, exit: &Exit) -> MessageVie
         error: exit.error.clone(),
         key: exit.key.clone(),
         labels: exit.labels.clone(),
-        death: None,
+        death,
         body_bytes: exit.body_bytes,
     }
 }
@@ -100,7 +122,7 @@ pub(super) fn coverage(queue: &TubeName, archive: Option<ArchiveView>, now: Time
             "the history of {queue} is suspended for lack of disk space, so finished messages are not kept"
         ),
         Some(since) => format!(
-            "the history of {queue} is complete since {since}; messages that finished before then are not kept"
+            "the history of {queue} is complete since {since}; messages that finished before then may be missing"
         ),
     };
     Coverage {

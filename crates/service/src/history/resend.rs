@@ -12,7 +12,10 @@ use trellis_node::{ArchiveReader, StoredRecord};
 use trellis_queue::managed::{Message, Order, Segment, Send};
 use trellis_types::JobId;
 
-use super::{render::coverage, timeline::was_assigned};
+use super::{
+    render::coverage,
+    timeline::{never_assigned, was_assigned},
+};
 use crate::{context::Context, idempotency::request_id, local::StateView, messages::send::respond};
 
 pub(crate) async fn resend(
@@ -30,10 +33,9 @@ pub(crate) async fn resend(
             return Err(Problem::no_queue(name.as_str()));
         }
         if !was_assigned(machine, job) {
-            let detail = format!("no message has had the ID {id}");
-            return Err(Problem::new(Code::MessageNotFound, detail));
+            return Err(never_assigned(&id));
         }
-        if machine.message(job).is_some_and(|it| it.belongs_to(&name)) {
+        if machine.message(job).is_some() {
             let detail = format!("{id} has not finished; retry it instead of sending a copy");
             return Err(Problem::new(Code::NotKept, detail));
         }

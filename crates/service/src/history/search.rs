@@ -55,6 +55,8 @@ struct Search {
     local: LocalQueues,
     queue: TubeName,
     query: SearchQuery,
+    /// When the request caught up with the leader.
+    started: Timestamp,
 }
 
 /// The results so far.
@@ -62,6 +64,7 @@ struct Page {
     messages: Vec<Message>,
     limit: usize,
     examined: usize,
+    without_body: usize,
     bytes: usize,
     next: Option<Cursor>,
 }
@@ -99,11 +102,13 @@ pub(crate) async fn search(
         messages: Vec::new(),
         limit: query.list.limit.unwrap_or(PAGE_SIZE_MAX),
         examined: 0,
+        without_body: 0,
         bytes: 0,
         next: cursor.or(Some(Cursor::Live(0, Position::default()))),
     };
     let local = cx.local.clone();
     let search = Arc::new(Search {
+        started: local.catch_up().await?,
         local,
         queue,
         query,
@@ -140,6 +145,7 @@ pub(crate) async fn search(
         messages: page.messages,
         next: page.next.map(|next| next.to_string()),
         examined: page.examined,
+        without_body: page.without_body,
         history: history.ok_or_else(|| Problem::no_queue(queue.as_str()))?,
     })
 }
@@ -159,7 +165,7 @@ impl Search {
         let (search, limit) = (self.clone(), page.limit - page.messages.len());
         let read =
             move |replica: &StateView<'_>| search.candidates(replica, state, position, limit);
-        let found = self.local.read_linearizable(read).await?;
+        let found = self.local.read_after(self.started, read).await?;
         let found = found.ok_or_else(|| Problem::no_queue(self.queue.as_str()))?;
         page.examined += found.examined;
         page.next = Some(found.next);
@@ -294,7 +300,8 @@ impl Search {
         let Some(exit) = &record.exit else {
             return Ok(());
         };
-        if !self.matches_body(&stored.body)
+        let is_unknown = !exit.keeps_body && self.query.text.is_some();
+        if !(is_unknown || self.matches_body(&stored.body))
             || !list
                 .filter
                 .matches(&render::view(&self.queue, record, exit), now)
@@ -315,6 +322,10 @@ impl Search {
             {
                 return Ok(());
             }
+        }
+        if is_unknown {
+            page.without_body += 1;
+            return Ok(());
         }
         let encoding = (exit.body_bytes <= SHORT_BODY_BYTES_MAX).then_some(list.encoding);
         if let Some(message) = render::message(&self.queue, stored, encoding, now) {

@@ -47,8 +47,7 @@ pub(crate) async fn show(
     };
     let (state, records) = cx.local.read_history(look, read).await?;
     if !state.was_assigned {
-        let detail = format!("no message has had the ID {id}");
-        return Err(Problem::new(Code::MessageNotFound, detail));
+        return Err(never_assigned(&id));
     }
     let now = state.now;
     let last_exit = records.iter().rfind(|(_, it)| it.record.exit.is_some());
@@ -131,6 +130,13 @@ pub(super) fn was_assigned(machine: &Machine, job: JobId) -> bool {
             .is_some_and(|table| table.group(job.group()).is_some()),
     };
     is_given_out && job.0 & limits::JOB_ID_MAX != 0
+}
+
+pub(super) fn never_assigned(id: &str) -> Problem {
+    Problem::new(
+        Code::MessageNotFound,
+        format!("no message has had the ID {id}"),
+    )
 }
 
 /// The latest records of a message, oldest first. Only the last exit keeps its body.

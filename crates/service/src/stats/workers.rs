@@ -28,9 +28,6 @@ const LIMIT_MAX: usize = 1_000;
 /// The most messages, and the most queues, that are listed for one worker.
 const LISTED_MAX: usize = 20;
 
-/// The most watched tubes of one connection that are examined.
-const WATCHED_MAX: usize = 100;
-
 #[derive(Default)]
 struct Activity {
     queues: BTreeSet<TubeName>,
@@ -114,7 +111,6 @@ async fn list_local(
     let (mut next_job, mut next_session) = (Some(JobId(0)), Some(SessionId::default()));
     let mut now = Timestamp::default();
     for _ in 0..EXAMINED_MAX / EXAMINED_PER_READ {
-        let only = only.clone();
         let read = cx.local.read_linearizable(move |replica| {
             let machine = replica.machine;
             let mut held = next_job.into_iter().flat_map(|from| machine.held(from));
@@ -128,19 +124,13 @@ async fn list_local(
             let mut sessions = next_session
                 .into_iter()
                 .flat_map(|from| machine.waiters(from));
-            let waits = sessions
-                .by_ref()
-                .take(EXAMINED_PER_READ)
-                .map(|(_, worker, tubes)| {
-                    let tubes = tubes
-                        .iter()
-                        .filter(|it| only.as_ref().is_none_or(|only| only == *it));
-                    (
-                        worker.cloned(),
-                        tubes.take(WATCHED_MAX).cloned().collect::<Vec<_>>(),
-                    )
-                });
-            let waits: Vec<_> = waits.collect();
+            let (mut waits, mut examined) = (Vec::new(), 0);
+            while examined < EXAMINED_PER_READ
+                && let Some((_, worker, tubes)) = sessions.next()
+            {
+                examined += tubes.len().max(1);
+                waits.push((worker.cloned(), tubes.to_vec()));
+            }
             let rest = (held.next().map(|it| it.0), sessions.next().map(|it| it.0));
             (holds, waits, rest, replica.now)
         });

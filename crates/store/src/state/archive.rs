@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rocksdb::{ReadOptions, WriteBatch};
 use trellis_consensus::Archive;
-use trellis_queue::managed::FiledRecord;
+use trellis_queue::{Machine, managed::FiledRecord};
 use trellis_rpc::queue::archive;
 
 use super::families::ARCHIVE;
@@ -17,6 +17,9 @@ use crate::{codec, rocks};
 
 /// Records are written in batches of this size, so that the bodies of a window are never all in memory.
 const BATCH_BYTES: usize = 1024 * 1024;
+
+/// The most windows that reads add to those that wait for the writer. Otherwise they would defeat its backpressure.
+const READ_WINDOWS_MAX: usize = 8;
 
 /// A record that is not written yet.
 pub(crate) struct PendingRecord {
@@ -47,6 +50,7 @@ impl Generation {
         }
         // An earlier release takes an unknown family for damage, so it is created only at feature level 3.
         if self.db.cf_handle(ARCHIVE).is_none() {
+            let _list = self.family_list.write();
             let created = self.db.create_cf(ARCHIVE, &self.archive_options);
             created.map_err(rocks::io_error)?;
         }
@@ -85,6 +89,18 @@ impl Generation {
         }
     }
 
+    /// Deletes segments whose records were flushed ahead of the state. Replay writes those again that are still wanted.
+    pub(super) fn drop_early_segments(&self) -> io::Result<()> {
+        let Some(family) = self.db.cf_handle(ARCHIVE) else {
+            return Ok(());
+        };
+        let first = archive::keys_of(self.known()?.next_sequence).start;
+        let mut batch = WriteBatch::default();
+        batch.delete_range_cf(&family, first, u64::MAX.to_be_bytes().to_vec());
+        let written = self.db.write_opt(batch, &unlogged());
+        written.map_err(rocks::io_error)
+    }
+
     fn scan_archive(
         &self,
         keys: Range<Vec<u8>>,
@@ -94,8 +110,6 @@ impl Generation {
             return Ok(());
         };
         let mut options = ReadOptions::default();
-        // Searches must not evict the blocks that jobs need.
-        options.fill_cache(false);
         options.set_iterate_upper_bound(keys.end);
         let mut entries = self.db.raw_iterator_cf_opt(&family, options);
         entries.seek(keys.start);
@@ -108,10 +122,32 @@ impl Generation {
 
 /// Reads the records of one generation.
 pub(super) struct StoredArchive {
-    pub(super) shared: Arc<Shared>,
-    pub(super) generation: Arc<Generation>,
+    shared: Arc<Shared>,
+    generation: Arc<Generation>,
     /// The last window with records and its epoch, if that was not written yet.
-    pub(super) pending: Option<(u64, u64)>,
+    pending: Option<(u64, u64)>,
+    /// Some records are in a window that could not be closed.
+    is_behind: bool,
+}
+
+impl StoredArchive {
+    pub(super) fn of(shared: &Arc<Shared>, machine: &Machine) -> Self {
+        let mut front = shared.front.lock();
+        let has_room =
+            shared.line.lock().windows.len() < shared.options.windows_waiting + READ_WINDOWS_MAX;
+        // An idle cluster would never close this window.
+        if front.has_records() && has_room {
+            shared.close(&mut front, machine, &[]);
+        }
+        let line = shared.line.lock();
+        let last = line.windows.iter().rfind(|(_, it)| !it.records.is_empty());
+        Self {
+            shared: shared.clone(),
+            generation: shared.generation(),
+            pending: last.map(|(_, window)| (window.applied.index, line.epoch)),
+            is_behind: front.has_records(),
+        }
+    }
 }
 
 impl Archive for StoredArchive {
@@ -120,6 +156,9 @@ impl Archive for StoredArchive {
         keys: Range<Vec<u8>>,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> io::Result<()> {
+        if self.is_behind {
+            return Err(io::Error::other("this node's disk is too slow"));
+        }
         if let Some((index, epoch)) = self.pending
             && !self.shared.wait_written(index, epoch)?
         {

@@ -123,21 +123,7 @@ pub(super) struct MirrorBodies {
 
 impl Bodies for MirrorBodies {
     fn archive(&self, machine: &Machine) -> Box<dyn Archive> {
-        let mut front = self.shared.front.lock();
-        // An idle cluster would never close this window.
-        if front.has_records() {
-            self.shared.close(&mut front, machine, &[]);
-        }
-        drop(front);
-        let line = self.shared.line.lock();
-        let last = line.windows.iter().rfind(|(_, it)| !it.records.is_empty());
-        let pending = last.map(|(_, window)| (window.applied.index, line.epoch));
-        drop(line);
-        Box::new(StoredArchive {
-            shared: self.shared.clone(),
-            generation: self.shared.generation(),
-            pending,
-        })
+        Box::new(StoredArchive::of(&self.shared, machine))
     }
 
     fn owe(&self, job: JobId, bytes: u32) -> Owed {

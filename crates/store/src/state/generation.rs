@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BoundColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, IteratorMode, Options, WriteBatch,
@@ -43,6 +43,9 @@ const OPEN_FILES: i32 = 384;
 pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) archive_options: Options,
+    /// Held to flush, and exclusively to add a family. RocksDB chooses the families of a flush before it stops writes,
+    /// so it could otherwise make a window durable without its history.
+    pub(super) family_list: RwLock<()>,
     troubles: Troubles,
     number: u64,
     /// The share of files with bodies that compactions rewrite, as RocksDB was told.
@@ -104,6 +107,7 @@ impl Generation {
         let generation = Self {
             db,
             archive_options,
+            family_list: RwLock::default(),
             troubles,
             number,
             rewritten: Mutex::new("0".to_owned()),
@@ -113,6 +117,7 @@ impl Generation {
             },
         };
         generation.drop_orphans()?;
+        generation.drop_early_segments()?;
         Ok(generation)
     }
 
@@ -229,6 +234,7 @@ impl Generation {
     ///
     /// What the disk said, now or in the background before.
     pub(crate) fn flush(&self) -> io::Result<()> {
+        let _list = self.family_list.read();
         let families: Vec<_> = self.families().collect();
         let mut how = FlushOptions::default();
         how.set_wait(true);
@@ -291,6 +297,7 @@ impl Generation {
     /// Hard links of all files into the new folder `path`, consistent and durable, with all that
     /// was written before.
     pub(crate) fn checkpoint(&self, path: &Path) -> io::Result<()> {
+        let _list = self.family_list.read();
         Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(path))
             .map_err(rocks::io_error)
@@ -321,6 +328,7 @@ impl Generation {
     /// Gives room of deleted rows back: for a disk that is nearly full.
     pub(crate) fn compact(&self) -> io::Result<()> {
         self.collect_bodies()?;
+        let _list = self.family_list.read();
         for family in self.families() {
             self.db
                 .compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);

@@ -13,7 +13,7 @@ use super::*;
 
 fn keep(node: &mut Replica, history: Option<Seconds>) {
     node.tell(vec![Command::SetQueue(Box::new(SetQueue {
-        tube: tube("default"),
+        tube: tube("mail"),
         version: None,
         policy: Policy {
             history,
@@ -125,7 +125,7 @@ fn a_restored_state_has_a_gap_instead_of_the_history() {
     backup::restored(&there, &backup::saved(&node)).unwrap();
     let restored = Replica::load(there.open());
     assert_eq!(restored.machine.check(), Ok(()));
-    let archive = restored.machine.archive(&tube("default")).unwrap();
+    let archive = restored.machine.archive(&tube("mail")).unwrap();
     assert_eq!(
         (archive.bytes, archive.complete_since),
         (0, node.machine.now())

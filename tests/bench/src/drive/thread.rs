@@ -71,7 +71,11 @@ impl DriverThread {
             } else {
                 number % load.tubes
             };
-            let tube = TubeName::parse(format!("bench-{run}-{shared}").as_bytes())?;
+            let name = load
+                .tube
+                .clone()
+                .unwrap_or_else(|| format!("bench-{run}-{shared}"));
+            let tube = TubeName::parse(name.as_bytes())?;
             let founds_tube = load.mix == Mix::Delivery || number < load.tubes;
             let add = |thread: &mut Self, at: usize, first: &[Request], side: usize| {
                 let place = Place {

@@ -148,6 +148,7 @@ pub(super) fn closed(mix: Mix, connections: usize, seconds: f64) -> Load {
         depth: 1,
         body_bytes: 256,
         tubes: 1,
+        tube: None,
         roam: 0,
         rate: None,
         warm_up: 1.0,

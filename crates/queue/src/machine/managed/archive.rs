@@ -63,7 +63,9 @@ impl Machine {
             let Some((_, bytes_max)) = self.history_limits(tube) else {
                 continue;
             };
-            if self.meta.archive_bytes_max == Some(0) {
+            // The history of a queue that is being deleted is about to go too.
+            let is_deleting = self.managed(tube).is_some_and(|it| it.queue.deleting);
+            if is_deleting || self.meta.archive_bytes_max == Some(0) {
                 self.note_gap(tube, record.at);
                 continue;
             }
@@ -85,6 +87,7 @@ impl Machine {
 
     fn append(&mut self, tube: TubeId, record: Record) -> Option<FiledRecord> {
         let (age_max, bytes_max) = self.history_limits(tube)?;
+        let bytes_max = bytes_max.min(self.meta.archive_bytes_max.unwrap_or(u64::MAX));
         let segments = &self.managed(tube)?.archive.segments;
         let open = segments.last_key_value().filter(|(_, last)| {
             let length = (age_max / SEGMENTS_PER_LIMIT).max(SEGMENT_MS_MIN);
@@ -201,11 +204,32 @@ impl Machine {
         }
     }
 
+    fn queues_with_history(&self) -> Vec<TubeId> {
+        let all = self.tubes.iter().map(|(tube, _)| tube);
+        all.filter(|tube| self.keeps_history(*tube)).collect()
+    }
+
+    /// A new cluster lacks what the old one did last.
+    pub(in super::super) fn set_archive_cluster(&mut self, cluster: u64) {
+        if !self.at_level_3() {
+            return;
+        }
+        let before = std::mem::replace(&mut self.meta.archive_cluster, cluster);
+        if before != 0 && before != cluster {
+            for tube in self.queues_with_history() {
+                self.note_gap(tube, self.meta.now);
+            }
+        }
+    }
+
+    /// See [`Setting::ArchiveCluster`](crate::Setting::ArchiveCluster).
+    pub fn archive_cluster(&self) -> u64 {
+        self.meta.archive_cluster
+    }
+
     /// Makes all history a gap, because a backup has no records. Returns the rows that changed.
     pub fn discard_history(&mut self) -> Vec<Key> {
-        let all = self.tubes.iter().map(|(tube, _)| tube);
-        let queues: Vec<_> = all.filter(|tube| self.keeps_history(*tube)).collect();
-        for tube in queues {
+        for tube in self.queues_with_history() {
             self.clear_archive(tube);
             self.note_gap(tube, self.meta.now);
         }

@@ -72,7 +72,7 @@ impl Naive {
                 Setting::JobBytesMax(max) => self.job_bytes_max = max,
                 Setting::TubesMax(max) => self.tubes_max = max,
                 Setting::WatchNamesMax(max) => self.watch_names_max = max,
-                Setting::ArchiveBytesMax(_) => {}
+                Setting::ArchiveBytesMax(_) | Setting::ArchiveCluster(_) => {}
                 Setting::FeatureLevel(level) => {
                     self.feature_level = self.feature_level.max(level);
                 }

@@ -181,6 +181,19 @@ fn the_oldest_history_gives_way_to_the_limit_of_the_disks() {
     assert_eq!((kept(&story), story.complete_since("new")), ([0, 1], 30));
 }
 
+#[test]
+fn a_new_cluster_keeps_the_records_and_reports_a_gap_until_it_began() {
+    let (mut story, ann) = cluster();
+    story.queue(ann, "q", keeping(3_600));
+    story.finishes(ann, "q", "a");
+    for (at, cluster, since) in [(10, 7, 0), (20, 7, 0), (30, 8, 30)] {
+        story.at_ms(at);
+        story.set(Setting::ArchiveCluster(cluster));
+        assert_eq!(story.complete_since("q"), since);
+    }
+    assert_eq!(story.machine.segments_of(&name("q")).len(), 1);
+}
+
 /// The previous release ignores the fields that it does not know.
 #[test]
 fn below_level_3_history_and_workers_leave_no_trace() {
