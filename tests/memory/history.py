@@ -32,7 +32,10 @@ HISTORY = {"history_s": 86_400}
 
 @contextmanager
 def new_cluster(binary: str) -> Iterator[Cluster]:
-    with tempfile.TemporaryDirectory(prefix="trellis-history-") as directory, closing(Cluster(binary, Path(directory), LIMIT_MIB)) as cluster:
+    with (
+        tempfile.TemporaryDirectory(prefix="trellis-history-") as directory,
+        closing(Cluster(binary, Path(directory), LIMIT_MIB)) as cluster,
+    ):
         cluster.start()
         yield cluster
 
@@ -45,7 +48,8 @@ def finish(http: Http, numbers: range) -> None:
     """Sends, pulls and acknowledges one message for each number."""
     for first in numbers[:: BATCH * WIDTH]:
         starts = range(first, first + BATCH * WIDTH, BATCH)
-        http.call_all(request("POST", "/v1/queues/q/messages", {"messages": [message(start + n) for n in range(BATCH)]}) for start in starts)
+        bodies = ({"messages": [message(start + n) for n in range(BATCH)]} for start in starts)
+        http.call_all(request("POST", "/v1/queues/q/messages", body) for body in bodies)
         while any(batches := [it["messages"] for it in http.call_all([request("POST", "/v1/queues/q/pull", {"max": BATCH})] * WIDTH)]):
             http.call_all(request("POST", "/v1/queues/q/settle", {"ack": [it["lease_id"] for it in batch]}) for batch in batches if batch)
 
@@ -83,7 +87,8 @@ def cycles(binary: str, bench: str, settings: dict[str, int]) -> float:
     with new_cluster(binary) as cluster:
         cluster.http().call("PUT", "/v1/queues/q", settings)
         targets = [f"--target={HOST}:{node.port}" for node in cluster.nodes]
-        figures = json.loads(subprocess.run([bench, "run", "--mix=cycle", "--tube=q", "--json=-", *targets], capture_output=True, check=True).stdout)
+        command = [bench, "run", "--mix=cycle", "--tube=q", "--json=-", *targets]
+        figures = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
         if cluster.http().call("GET", "/v1/queues/q/stats")["totals"]["done"] < figures["operations"]:
             raise Failure("the load did not use the queue")
         return float(figures["per_second"])

@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod consumer;
 pub mod delivery;
 mod error;
+pub mod exit;
 pub mod fields;
 pub mod history;
 pub mod import;

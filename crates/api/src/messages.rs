@@ -9,7 +9,7 @@ use trellis_queue::managed::{Phase, Reason};
 use trellis_types::GroupId;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::{fields::present, history::Exit, workers::Worker};
+use crate::{exit::Exit, fields::present, workers::Worker};
 
 /// A message. Fields that do not apply are omitted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]

@@ -8,15 +8,16 @@ use std::{
 use serde_json::json;
 use trellis_api::{
     Code, Operation as _,
+    exit::Exit,
     fields::parse_id,
-    history::{Attempt, Exit, SearchQuery, SearchResults, Timeline},
+    history::{Attempt, SearchQuery, SearchResults, Timeline},
     routes::{ResendMessage, SearchMessages, ShowTimeline},
     search::{Filter, MessageQuery},
 };
 
 use super::{
     args::{SearchArgs, parse_labels},
-    messages::{body_line, table},
+    messages::{body_line, format_exit, table},
     workers::describe,
 };
 use crate::{
@@ -119,13 +120,6 @@ fn attempt_row(attempt: &Attempt) -> [String; 6] {
         attempt.worker.as_ref().map(describe).unwrap_or_default(),
         result,
     ]
-}
-
-pub(super) fn format_exit(exit: &Exit) -> String {
-    match &exit.moved_to {
-        Some(target) => format!("moved to {target}"),
-        None => value_text(&json!(exit.outcome)),
-    }
 }
 
 /// `trellis queues search`: follows the server's pages until it has `--limit` messages.

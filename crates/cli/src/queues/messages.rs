@@ -6,15 +6,13 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::json;
 use trellis_api::{
     Operation as _,
+    exit::Exit,
     messages::{Message, Messages},
     routes::{ListDeadLetters, ListMessages, ShowQueue},
     search::{DeadLetterQuery, MessageQuery},
 };
 
-use super::{
-    args::{ErrorArgs, FilterArgs, PageArgs},
-    history::format_exit,
-};
+use super::args::{ErrorArgs, FilterArgs, PageArgs};
 use crate::{
     args::CommonArgs,
     client::queue_name,
@@ -183,6 +181,13 @@ fn dead_table(messages: &[Message]) -> String {
         ]
     });
     aligned(&once(header).chain(rows).collect::<Vec<_>>())
+}
+
+pub(super) fn format_exit(exit: &Exit) -> String {
+    match &exit.moved_to {
+        Some(target) => format!("moved to {target}"),
+        None => value_text(&json!(exit.outcome)),
+    }
 }
 
 #[cfg(test)]

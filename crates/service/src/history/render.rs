@@ -1,7 +1,8 @@
 //! Converts history records to API types.
 
 use trellis_api::{
-    history::{self, Coverage, ExitOutcome},
+    exit::{self, ExitOutcome},
+    history::{self, Coverage},
     messages::{Encoding, Message},
 };
 use trellis_node::StoredRecord;
@@ -74,7 +75,7 @@ pub(super) fn message(
     Some(message)
 }
 
-pub(super) fn exit(queue: &TubeName, record: &Record, now: Timestamp) -> Option<history::Exit> {
+pub(super) fn exit(queue: &TubeName, record: &Record, now: Timestamp) -> Option<exit::Exit> {
     let exit = record.exit.as_ref()?;
     let (outcome, moved_to) = match &exit.reason {
         ExitReason::Done => (ExitOutcome::Done, None),
@@ -83,7 +84,7 @@ pub(super) fn exit(queue: &TubeName, record: &Record, now: Timestamp) -> Option<
         ExitReason::Deleted => (ExitOutcome::Deleted, None),
         ExitReason::Moved(target) => (ExitOutcome::Moved, Some(target.to_string())),
     };
-    Some(history::Exit {
+    Some(exit::Exit {
         queue: queue.to_string(),
         at: Calendar::at(now).text(record.at),
         outcome,

@@ -4,8 +4,9 @@ use std::{cmp::Reverse, io};
 
 use trellis_api::{
     Code, Problem, Request,
+    exit::{Exit, ExitOutcome},
     fields::{message_id, parse_id},
-    history::{Exit, ExitOutcome, Timeline, TimelineStatus},
+    history::{Timeline, TimelineStatus},
     messages::{Message, MessageState},
     routes,
     tokens::Access,

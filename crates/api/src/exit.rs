@@ -1,0 +1,40 @@
+//! How a message left a queue.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// How and when a message left a queue.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Exit {
+    /// The queue.
+    pub queue: String,
+    /// When it left.
+    #[schema(format = DateTime)]
+    pub at: String,
+    /// How it left.
+    pub outcome: ExitOutcome,
+    /// Its deliveries until then.
+    pub attempts: u32,
+    /// The queue or tube to which it moved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub moved_to: Option<String>,
+    /// Whether history has the body.
+    pub has_body: bool,
+}
+
+/// How a message left a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ExitOutcome {
+    /// A worker acknowledged it.
+    Done,
+    /// It failed for the last time and was discarded.
+    Dropped,
+    /// It exceeded the retention period.
+    Expired,
+    /// An operator deleted it.
+    Deleted,
+    /// It went to another queue, as a dead letter or by an operator's action.
+    Moved,
+}
