@@ -27,6 +27,7 @@ BATCH = 100
 WIDTH = 10
 LOOKUPS = 200
 ROUNDS = 5
+WARM_UP = 1_000_000
 HISTORY = {"history_s": 86_400}
 
 
@@ -60,7 +61,7 @@ def look_up(http: Http, kept: int) -> None:
         times = []
         for number in random.sample(range(1, kept), LOOKUPS):
             started = time.monotonic()
-            found = http.call("GET", path.format(number))
+            found = http.call("GET", path.format(WARM_UP + number if name == "id" else number))
             times.append(1000 * (time.monotonic() - started))
             if found.get("status") != "finished" and len(found.get("messages", ())) != 1:
                 raise Failure(f"message {number} was not found by its {name}: {found}")
@@ -70,6 +71,9 @@ def look_up(http: Http, kept: int) -> None:
 def measure_lookups(binary: str) -> None:
     with new_cluster(binary) as cluster:
         http, kept, peaks = cluster.http(), 0, []
+        # The bounded caches of a new node fill during its first million messages, with or without history.
+        http.call("PUT", "/v1/queues/q", {})
+        finish(http, range(WARM_UP))
         http.call("PUT", "/v1/queues/q", HISTORY)
         for target in (100_000, 1_000_000):
             finish(http, range(kept, target))

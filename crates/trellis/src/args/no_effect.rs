@@ -136,6 +136,7 @@ fn sample(arg: &Arg) -> String {
         "tubes" => "work",
         "labels" => "a=b",
         "cause" => "timeout",
+        "history_bytes" => "1GiB",
         "rate" => "1/s",
         "zone" => "UTC",
         "environment" => "test",
