@@ -144,7 +144,7 @@ fn history_gives_way_to_jobs_on_small_disks() {
         delete(&machines, 0, &jobs);
     }
     let kept = history()["bytes"].as_u64().expect("a size") as usize;
-    assert!((8 * MIB..128 * MIB).contains(&kept), "{kept}");
+    assert!((2 * MIB..64 * MIB).contains(&kept), "{kept}");
     let jobs = wait_for("room for jobs", || {
         let jobs = fill(&mut machines, 16 * 1024, 256 * MIB / (16 * 1024));
         (!jobs.is_empty()).then_some(jobs).ok_or("no put was taken")

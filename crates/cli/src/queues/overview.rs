@@ -139,10 +139,12 @@ fn format_stats(stats: Stats) -> String {
     if let Some(age) = queue.oldest_age_s {
         text += &format!(", oldest age {age} s");
     }
-    text += &format!(
-        ", waiting {}, pause left {} s\n",
-        queue.waiting, queue.pause_left_s
-    );
+    text += &format!(", waiting {}", queue.waiting);
+    // The status describes a pause, but earlier releases send none.
+    if queue.status.is_none() && queue.pause_left_s > 0 {
+        text += &format!(", pause left {} s", queue.pause_left_s);
+    }
+    text += "\n";
     if let Some(status) = &queue.status {
         text += &format!("status: {}\n", format_status(status));
     }

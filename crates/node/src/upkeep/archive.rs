@@ -17,6 +17,10 @@ use crate::membership::{SharedState, changes};
 /// How long a member may take to remove its old state after it has installed a snapshot.
 const CLEANUP_TIME: Duration = Duration::from_secs(60);
 
+/// History may be this fraction of the spare space. Its files briefly take several times its size, because a compaction
+/// copies them while a snapshot still refers to the old ones.
+const SPARE_SPACE_DIVISOR: u64 = 4;
+
 /// Limits are multiples of this.
 const STEP_BYTES: u64 = 1024 * 1024;
 
@@ -89,9 +93,9 @@ impl ArchiveWatch {
 
 /// The limit to set, if `current` no longer fits these disks.
 ///
-/// History and the jobs' bodies together may be as large as the least free space above the threshold. So history shrinks
-/// as jobs fill a disk, is gone before a put is refused, and leaves room for a snapshot. The limit is set lower than that,
-/// so that it need not follow every small change.
+/// The spare space is the least free space above the threshold, less the jobs' bodies. So history shrinks as jobs fill a
+/// disk, is gone before a put is refused, and leaves room for a snapshot. The limit is set lower than it may be, so that
+/// it need not follow every small change.
 fn new_limit(
     mark: DiskMark,
     disks: &[DiskSpace],
@@ -101,7 +105,7 @@ fn new_limit(
     let free = disks
         .iter()
         .map(|space| space.free.saturating_sub(mark.clear(*space)));
-    let room = free.min()?.saturating_sub(job_bytes);
+    let room = free.min()?.saturating_sub(job_bytes) / SPARE_SPACE_DIVISOR;
     let fits = |limit: u64| limit <= room && room / 2 <= limit.saturating_add(STEP_BYTES);
     (!current.is_some_and(fits)).then_some(room / 4 * 3 / STEP_BYTES * STEP_BYTES)
 }
@@ -111,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_is_limited_to_the_least_free_space() {
+    fn history_is_limited_by_the_least_free_space() {
         const MIB: u64 = 1024 * 1024;
         let space = |free| DiskSpace {
             free: free * MIB,
@@ -122,12 +126,12 @@ mod tests {
             let (disks, current) = ([space(50_000), space(free)], current.map(|it| it * MIB));
             new_limit(DiskMark::default(), &disks, 1_000 * MIB, current).map(|it| it / MIB)
         };
-        assert_eq!(limit(6_280, None), Some(3_000));
-        assert_eq!(limit(5_300, Some(3_000)), None);
-        assert_eq!(limit(8_000, Some(3_000)), None);
-        assert_eq!(limit(4_280, Some(3_000)), Some(1_500));
+        assert_eq!(limit(18_280, None), Some(3_000));
+        assert_eq!(limit(14_300, Some(3_000)), None);
+        assert_eq!(limit(26_000, Some(3_000)), None);
+        assert_eq!(limit(10_280, Some(3_000)), Some(1_500));
         assert_eq!(limit(2_280, Some(1_500)), Some(0));
-        assert_eq!(limit(2_281, Some(0)), None);
-        assert_eq!(limit(2_380, Some(0)), Some(75));
+        assert_eq!(limit(2_284, Some(0)), None);
+        assert_eq!(limit(2_680, Some(0)), Some(75));
     }
 }

@@ -123,7 +123,7 @@ pub(super) fn coverage(queue: &TubeName, archive: Option<ArchiveView>, now: Time
             "the history of {queue} is suspended for lack of disk space, so finished messages are not kept"
         ),
         Some(since) => format!(
-            "the history of {queue} is complete since {since}; messages that finished before then may be missing"
+            "the history of {queue} is complete since {since}; messages that finished by then may be missing"
         ),
     };
     Coverage {
