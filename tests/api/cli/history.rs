@@ -140,6 +140,9 @@ fn a_job_of_an_unmodified_worker_can_be_found_shown_and_sent_again() {
         .run(&format!("queues resend orders {other}"), "")
         .has(1, "has not finished");
     shell.ok("queues show orders").has(0, "history_s");
+    shell
+        .ok("queues set orders --history off --dry-run")
+        .has(0, "deletes the history");
 }
 
 #[test]

@@ -182,6 +182,17 @@ fn a_webhook_that_fails_stops_or_is_paused_says_so() {
             .contains("outgoing resume")
     );
     shell.wait_for_metrics(&["outgoing_paused 1"]);
+    shell.ok("outgoing resume");
+
+    let receiver = Receiver::start(|_| Reaction::Answer(500, ""));
+    shell.ok("queues create lossy --max-retries 0");
+    shell.ok(&format!("webhooks set lossy --url {}", receiver.url()));
+    shell.ok("queues send lossy 1");
+    wait_for("the message to be dropped", || {
+        let stats = shell.ok("queues stats lossy").out;
+        stats.contains("dropped 1").then_some(()).ok_or(stats)
+    });
+    shell.wait_for_status("lossy", "receiver_failing");
 }
 
 #[test]

@@ -211,7 +211,12 @@ impl<'a> Plan<'a> {
             if is_new {
                 changes.push(format!("{name} {}", value_text(new)));
             } else if old != new {
-                changes.push(format!("{name} {} -> {}", value_text(old), value_text(new)));
+                let effect = match (name, new) {
+                    ("history_s", Value::Null) => " (deletes the history)",
+                    _ => "",
+                };
+                let (old, new) = (value_text(old), value_text(new));
+                changes.push(format!("{name} {old} -> {new}{effect}"));
             }
         };
         for (name, value) in requested.as_object().into_iter().flatten() {

@@ -36,7 +36,7 @@ pub(crate) async fn resend(
             return Err(never_assigned(&id));
         }
         if machine.message(job).is_some() {
-            let detail = format!("{id} has not finished; retry it instead of sending a copy");
+            let detail = format!("{id} has not finished; see `trellis queues show {id}`");
             return Err(Problem::new(Code::NotKept, detail));
         }
         let coverage = coverage(&name, machine.archive(&name), replica.now);

@@ -104,6 +104,11 @@ fn status(activity: &Activity, sender: &Sender, now: Timestamp) -> QueueStatus {
             false,
             "Messages are being delivered.",
         ),
+        (None, None) if queue.delayed > 0 => new(
+            QueueCondition::Idle,
+            false,
+            "No message is ready, but some are delayed or await a retry.",
+        ),
         (None, None) => new(QueueCondition::Idle, false, "No message is ready."),
     }
 }
@@ -140,10 +145,8 @@ fn webhook(activity: &Activity, sender: &Sender) -> Option<QueueStatus> {
         let detail = format!("{paused}. Start them with `trellis outgoing resume`.");
         return Some(new(QueueCondition::OutgoingPaused, true, detail));
     }
-    let error = sender
-        .error
-        .as_ref()
-        .filter(|_| queue.ready + queue.delayed + queue.in_flight > 0)?;
+    // This applies to an empty queue too, whose messages may all have been dropped.
+    let error = sender.error.as_ref()?;
     let detail = format!("The webhook receiver is failing ({error}).");
     Some(new(QueueCondition::ReceiverFailing, true, detail))
 }
