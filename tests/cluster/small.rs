@@ -82,6 +82,21 @@ fn fill(machines: &mut SmallMachines, size: usize, most: usize) -> Vec<JobId> {
     jobs
 }
 
+/// Puts jobs of 16 KiB until their bodies have this size.
+fn fill_to(machines: &SmallMachines, bytes: usize) -> Vec<JobId> {
+    let mut jobs = Vec::new();
+    while jobs.len() * 16 * 1024 < bytes {
+        // Puts are refused while the log takes the room, until the next snapshot.
+        jobs.extend(wait_for("room for more jobs", || {
+            match put(machines, 0, 16 * 1024) {
+                Ok(taken) if !taken.is_empty() => Ok(taken),
+                refused => Err(refused),
+            }
+        }));
+    }
+    jobs
+}
+
 fn delete(machines: &SmallMachines, node: usize, jobs: &[JobId]) {
     for jobs in jobs.chunks(1_000) {
         let deletes = jobs.iter().map(|job| Request::Delete(*job)).collect();
@@ -145,11 +160,7 @@ fn history_gives_way_to_jobs_on_small_disks() {
     }
     let kept = history()["bytes"].as_u64().expect("a size") as usize;
     assert!((2 * MIB..64 * MIB).contains(&kept), "{kept}");
-    let jobs = wait_for("room for jobs", || {
-        let jobs = fill(&mut machines, 16 * 1024, 256 * MIB / (16 * 1024));
-        (!jobs.is_empty()).then_some(jobs).ok_or("no put was taken")
-    });
-    assert!(jobs.len() * 16 * 1024 > 32 * MIB, "only {}", jobs.len());
+    let jobs = fill_to(&machines, 136 * MIB);
     wait_for("the end of the history", || {
         let history = history();
         (history["bytes"] == 0).then_some(()).ok_or(history)
@@ -165,16 +176,7 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     }
     let binary = trellis_binary().expect("the binary was built");
     let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
-    let mut jobs = Vec::new();
-    while jobs.len() * 16 * 1024 < 136 * MIB {
-        // Puts are refused while the log takes the room, until the next snapshot.
-        jobs.extend(wait_for("room for more jobs", || {
-            match put(&machines, 0, 16 * 1024) {
-                Ok(taken) if !taken.is_empty() => Ok(taken),
-                refused => Err(refused),
-            }
-        }));
-    }
+    let jobs = fill_to(&machines, 136 * MIB);
     let leader = machines.nodes.leader();
     let away = (leader + 1) % 3;
     // A node responds after it has applied the command, and so everything before it.

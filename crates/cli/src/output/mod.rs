@@ -6,5 +6,5 @@ pub(crate) mod table;
 mod text;
 
 pub use table::aligned;
-pub(crate) use text::{duration, milliseconds, one_line, unreachable_groups};
+pub(crate) use text::{duration, milliseconds, one_line, setting_change, unreachable_groups};
 pub use text::{message_count, notice, print, value_text};

@@ -27,6 +27,15 @@ pub fn value_text(value: &Value) -> String {
     }
 }
 
+/// `max_retries 3 -> 5`, with a warning if the change destroys data.
+pub(crate) fn setting_change(name: &str, old: &Value, new: &Value) -> String {
+    let effect = match (name, new) {
+        ("history_s", Value::Null) => " (deletes the history)",
+        _ => "",
+    };
+    format!("{name} {} -> {}{effect}", value_text(old), value_text(new))
+}
+
 /// Writes a line to standard error. Unlike `eprintln!`, it does not panic on a closed pipe.
 pub fn notice(text: &str) {
     let _ = io::stderr().write_all(format!("trellis: {text}\n").as_bytes());

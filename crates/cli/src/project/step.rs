@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::consumer::CONSUMER;
-use crate::output::{one_line, value_text};
+use crate::output::{one_line, setting_change, value_text};
 
 /// A planned change, in the form that `--json` prints.
 #[derive(Debug, Serialize)]
@@ -93,13 +93,13 @@ impl Step {
     }
 
     pub(super) fn describe(&self, kind: &str) -> String {
-        let settings = self.settings.iter().map(|(name, change)| {
-            let after = value_text(&change.after);
-            match self.change {
-                Change::Created => format!("{name} {after}"),
-                _ => format!("{name} {} -> {after}", value_text(&change.before)),
-            }
-        });
+        let settings = self
+            .settings
+            .iter()
+            .map(|(name, change)| match self.change {
+                Change::Created => format!("{name} {}", value_text(&change.after)),
+                _ => setting_change(name, &change.before, &change.after),
+            });
         let settings: Vec<_> = settings.collect();
         let change = match self.change {
             Change::Created => "new",

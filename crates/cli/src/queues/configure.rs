@@ -19,7 +19,7 @@ use crate::{
     client::{Client, ClientError, Response, queue_name},
     confirm::{ConfirmArgs, accept_loss, confirmed},
     exit::{Exit, Failure},
-    output::{print, value_text},
+    output::{print, setting_change, value_text},
     preflight::{Impact, dead_letter_order, preview},
 };
 
@@ -211,12 +211,7 @@ impl<'a> Plan<'a> {
             if is_new {
                 changes.push(format!("{name} {}", value_text(new)));
             } else if old != new {
-                let effect = match (name, new) {
-                    ("history_s", Value::Null) => " (deletes the history)",
-                    _ => "",
-                };
-                let (old, new) = (value_text(old), value_text(new));
-                changes.push(format!("{name} {old} -> {new}{effect}"));
+                changes.push(setting_change(name, old, new));
             }
         };
         for (name, value) in requested.as_object().into_iter().flatten() {

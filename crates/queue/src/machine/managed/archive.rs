@@ -209,13 +209,13 @@ impl Machine {
         all.filter(|tube| self.keeps_history(*tube)).collect()
     }
 
-    /// A new cluster lacks what the old one did last.
+    /// A new cluster lacks what the old one did last. The first ID counts too, because a backup can predate it.
     pub(in super::super) fn set_archive_cluster(&mut self, cluster: u64) {
         if !self.at_level_3() {
             return;
         }
         let before = std::mem::replace(&mut self.meta.archive_cluster, cluster);
-        if before != 0 && before != cluster {
+        if before != cluster {
             for tube in self.queues_with_history() {
                 self.note_gap(tube, self.meta.now);
             }

@@ -186,7 +186,7 @@ fn a_new_cluster_keeps_the_records_and_reports_a_gap_until_it_began() {
     let (mut story, ann) = cluster();
     story.queue(ann, "q", keeping(3_600));
     story.finishes(ann, "q", "a");
-    for (at, cluster, since) in [(10, 7, 0), (20, 7, 0), (30, 8, 30)] {
+    for (at, cluster, since) in [(10, 7, 10), (20, 7, 10), (30, 8, 30)] {
         story.at_ms(at);
         story.set(Setting::ArchiveCluster(cluster));
         assert_eq!(story.complete_since("q"), since);
