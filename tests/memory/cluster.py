@@ -32,7 +32,7 @@ def wait_for(what: str, condition: Callable[[], bool], seconds: float = 120) -> 
 
 
 class Node:
-    def __init__(self, binary: str, directory: Path, number: int, limit_mib: int) -> None:
+    def __init__(self, binary: str, directory: Path, number: int, members: range, limit_mib: int) -> None:
         self.limit_mib = limit_mib
         self.name = f"n{number}"
         self.port = 11300 + 10 * number
@@ -50,7 +50,7 @@ class Node:
             "admin_listen": f"{HOST}:{self.admin}",
             "api_listen": f"{HOST}:{self.api}",
             "adf_listen": f"{HOST}:{self.adf}",
-            "initial_members": ",".join(f"n{n}={HOST}:{11301 + 10 * n}" for n in range(3)),
+            "initial_members": ",".join(f"n{n}={HOST}:{11301 + 10 * n}" for n in members),
             "push_allow": HOST,
             "connections_max": beanstalk_connections(),
         }
@@ -118,8 +118,10 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, binary: str, directory: Path, limit_mib: int = LIMIT_MIB) -> None:
-        self.nodes = [Node(binary, directory, number, limit_mib) for number in range(3)]
+    def __init__(self, binary: str, directory: Path, limit_mib: int = LIMIT_MIB, index: int = 0) -> None:
+        """Clusters with different indexes can run at the same time."""
+        members = range(3 * index, 3 * index + 3)
+        self.nodes = [Node(binary, directory, number, members, limit_mib) for number in members]
         self.leader = self.nodes[0]
         self.closed = threading.Event()
 

@@ -14,7 +14,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from itertools import pairwise
 from pathlib import Path
 
 from clients import HOST, Failure, Http, request
@@ -26,16 +27,16 @@ LIMIT_MIB = 4096
 BATCH = 100
 WIDTH = 10
 LOOKUPS = 200
-ROUNDS = 5
+ROUNDS = 40
 WARM_UP = 1_000_000
 HISTORY = {"history_s": 86_400}
 
 
 @contextmanager
-def new_cluster(binary: str) -> Iterator[Cluster]:
+def new_cluster(binary: str, index: int = 0) -> Iterator[Cluster]:
     with (
         tempfile.TemporaryDirectory(prefix="trellis-history-") as directory,
-        closing(Cluster(binary, Path(directory), LIMIT_MIB)) as cluster,
+        closing(Cluster(binary, Path(directory), LIMIT_MIB, index)) as cluster,
     ):
         cluster.start()
         yield cluster
@@ -87,28 +88,31 @@ def measure_lookups(binary: str) -> None:
         print(f"memory of the largest node, 1,000,000 to 100,000: {peaks[1] / peaks[0]:.2f}")
 
 
-def cycles(binary: str, bench: str, settings: dict[str, int]) -> float:
-    with new_cluster(binary) as cluster:
-        cluster.http().call("PUT", "/v1/queues/q", settings)
-        targets = [f"--target={HOST}:{node.port}" for node in cluster.nodes]
-        command = [bench, "run", "--mix=cycle", "--tube=q", "--json=-", *targets]
-        figures = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
-        if cluster.http().call("GET", "/v1/queues/q/stats")["totals"]["done"] < figures["operations"]:
-            raise Failure("the load did not use the queue")
-        return float(figures["per_second"])
+def cycles(cluster: Cluster, bench: str) -> float:
+    targets = [f"--target={HOST}:{node.port}" for node in cluster.nodes]
+    load = ["--mix=cycle", "--tube=q", "--connections=64", "--warm-up=0.3", "--seconds=1"]
+    figures = json.loads(subprocess.run([bench, "run", *load, "--json=-", *targets], capture_output=True, check=True).stdout)
+    if cluster.http().call("GET", "/v1/queues/q/stats")["totals"]["done"] < figures["operations"]:
+        raise Failure("the load did not use the queue")
+    return float(figures["per_second"])
 
 
 def measure_cycles(binary: str, bench: str, baseline: str | None) -> None:
-    ratios: dict[str, list[float]] = {"history on to off": [], "history off to the baseline": []}
-    for _ in range(ROUNDS):
-        on, off = cycles(binary, bench, HISTORY), cycles(binary, bench, {})
-        ratios["history on to off"].append(on / off)
-        if baseline:
-            ratios["history off to the baseline"].append(off / cycles(baseline, bench, {}))
-        print(f"cycles per second: {on:.0f} with history, {off:.0f} without", flush=True)
-    for name, values in ratios.items():
-        if values:
-            print(f"{name}: median {statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})")
+    """The clusters take many short turns in random order, because the speed of a shared machine varies."""
+    binaries = {"on": binary, "off": binary} | ({"baseline": baseline} if baseline else {})
+    rates: dict[str, list[float]] = {name: [] for name in binaries}
+    with ExitStack() as stack:
+        clusters = {name: stack.enter_context(new_cluster(path, index)) for index, (name, path) in enumerate(binaries.items())}
+        for name, cluster in clusters.items():
+            cluster.http().call("PUT", "/v1/queues/q", HISTORY if name == "on" else {})
+        for _ in range(ROUNDS):
+            for name in random.sample(list(clusters), len(clusters)):
+                rates[name].append(cycles(clusters[name], bench))
+    for first, second in pairwise(rates):
+        low, median, high = statistics.quantiles(a / b for a, b in zip(rates[first], rates[second], strict=True))
+        means = [statistics.mean(rates[name]) for name in (first, second)]
+        print(f"cycles per second, {first} to {second}: {means[0]:.0f} / {means[1]:.0f} = {means[0] / means[1]:.2f}")
+        print(f"  per round: median {median:.2f}, quartiles {low:.2f} and {high:.2f}")
 
 
 def main(arguments: list[str]) -> None:
