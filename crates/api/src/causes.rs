@@ -41,9 +41,9 @@ pub struct Cause {
     pub cause: String,
     /// The number of messages.
     pub count: u64,
-    /// The ID of one of them.
+    /// The ID of an example message.
     pub example_id: String,
-    /// The unmasked error of that message.
+    /// The original error of the example message.
     pub example_error: String,
 }
 

@@ -25,17 +25,17 @@ pub struct Timeline {
     pub id: String,
     /// Whether its current or final state is known.
     pub status: TimelineStatus,
-    /// The same as a sentence.
+    /// A human-readable description of the status.
     pub summary: String,
-    /// Its current state, or the last one that history has. Omitted if there is neither.
+    /// Its current state, or the last state recorded in history. Omitted if neither is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Message, required = false)]
     pub message: Option<Message>,
-    /// Up to 1,000 of its latest deliveries that have ended, oldest first.
+    /// Its completed delivery attempts, oldest first; at most the latest 1,000.
     pub attempts: Vec<Attempt>,
-    /// The number of ended deliveries that are not in `attempts`.
+    /// The number of completed attempts that are not in `attempts`.
     pub missing_attempts: u32,
-    /// Each time that it left a queue, oldest first.
+    /// One entry for each time that it left a queue, oldest first.
     pub exits: Vec<Exit>,
 }
 
@@ -45,27 +45,27 @@ pub struct Timeline {
 pub enum TimelineStatus {
     /// It is in a queue or plain tube.
     Live,
-    /// It no longer exists, and history has its end.
+    /// It no longer exists, and history records its outcome.
     Finished,
-    /// History does not have its end, or the token may not read its queue.
+    /// History does not record its outcome, or the token may not read its queue.
     Gap,
 }
 
 /// A delivery that has ended.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Attempt {
-    /// Counts the deliveries of the message from 1.
+    /// The attempt number, starting at 1.
     pub number: u32,
     /// The queue that delivered it.
     pub queue: String,
     /// When it began.
     #[schema(format = DateTime)]
     pub started_at: String,
-    /// How long it took.
+    /// Its duration in milliseconds.
     pub duration_ms: u64,
     /// How it ended.
     pub outcome: AttemptOutcome,
-    /// Who had the message. Omitted if that is unknown.
+    /// The worker that received the message. Omitted if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Worker, required = false)]
     pub worker: Option<Worker>,
@@ -127,7 +127,7 @@ impl From<managed::AttemptOutcome> for AttemptOutcome {
 /// A page of search results.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct SearchResults {
-    /// Messages that are in the queue, by state; then finished ones, roughly the newest first.
+    /// Messages in the queue, grouped by state, followed by finished messages, roughly newest first.
     pub messages: Vec<Message>,
     /// The `cursor` of the next page. Omitted on the last page. An empty page need not be the last.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -141,7 +141,7 @@ pub struct SearchResults {
     pub history: Coverage,
 }
 
-/// The part of a queue's past that its history covers.
+/// The period that a queue's history covers.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Coverage {
     /// Every message that finished after this time is kept. Omitted if the queue keeps no history.
@@ -152,7 +152,7 @@ pub struct Coverage {
     pub bytes: u64,
     /// Whether recording is suspended for lack of disk space.
     pub suspended: bool,
-    /// The same as a sentence.
+    /// A human-readable description of the coverage.
     pub summary: String,
 }
 

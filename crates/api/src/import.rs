@@ -46,7 +46,7 @@ pub struct ImportedMessage {
     )]
     #[schema(value_type = u64, required = false, maximum = 4_294_967_295_000_i64)]
     pub delay_ms: Option<u64>,
-    /// The message's key.
+    /// The message's key. Up to 128 bytes of UTF-8.
     #[serde(
         default,
         deserialize_with = "present",
@@ -74,7 +74,7 @@ pub struct ImportedMessage {
     )]
     #[schema(value_type = u32, required = false, maximum = 2_147_483_647)]
     pub failures: Option<u32>,
-    /// The last error.
+    /// The last error. Up to 200 bytes of UTF-8.
     #[serde(default)]
     #[schema(max_length = 200)]
     pub error: String,

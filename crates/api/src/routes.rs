@@ -281,7 +281,7 @@ routes! {
 
     /// Send a finished message again
     ///
-    /// Sends a new message with the body, key, labels and priority that the queue's history has for this one.
+    /// Sends a new message with the body, key, labels and priority recorded in the queue's history.
     ResendMessage((TubeName, String), (), ()) -> SentMessages {
         post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner;
         resend_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey))
@@ -362,7 +362,7 @@ routes! {
 
     /// List workers
     ///
-    /// Covers the workers that hold or await messages of the queues and plain tubes that the token may read.
+    /// Covers the workers that hold or await messages from the queues and plain tubes that the token may read.
     ListWorkers((), WorkerQuery, ()) -> Workers {
         get "/v1/workers", Read on AnyQueue at AllGroups;
         list_workers(tag = "messages", params(WorkerQuery))

@@ -119,7 +119,7 @@ pub struct NewMessage {
     )]
     #[schema(value_type = u64, required = false, maximum = 4_294_967_295_i64)]
     pub priority: Option<u32>,
-    /// The message group, for FIFO ordering, concurrency limits and fairness (see `per_key`).
+    /// The message group, for FIFO ordering, concurrency limits and fairness (see `per_key`). Up to 128 bytes of UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, min_length = 1, max_length = 128)]
     pub key: Option<String>,
@@ -139,7 +139,7 @@ pub struct NewMessage {
     )]
     #[schema(value_type = Dedup, required = false)]
     pub dedup: Option<Dedup>,
-    /// Shorthand for `dedup` with this `id`.
+    /// Shorthand for `dedup` with this `id`. Up to 255 bytes of UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, min_length = 1, max_length = 255)]
     pub dedup_id: Option<String>,
@@ -149,7 +149,7 @@ pub struct NewMessage {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Dedup {
-    /// The deduplication ID.
+    /// The deduplication ID. Up to 255 bytes of UTF-8.
     #[schema(min_length = 1, max_length = 255)]
     pub id: String,
     /// How long duplicates are ignored.

@@ -34,7 +34,7 @@ pub struct Settings {
     pub retry_delay_max_s: u32,
     /// The queue that receives messages that exhaust their retries.
     pub dead_letter_queue: Option<String>,
-    /// What happens to such messages if there is no dead-letter queue.
+    /// What happens to messages that exhaust their retries if there is no dead-letter queue.
     pub exhausted: Exhausted,
     /// The visibility timeout in seconds, unless the worker requests another.
     pub processing_timeout_s: u32,
@@ -59,7 +59,7 @@ pub struct Settings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u32, required = false)]
     pub history_s: Option<u32>,
-    /// Maximum size of that history. Omitted if it is the default of 1 GiB.
+    /// Maximum size of the message history. Omitted if it is the default of 1 GiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub history_bytes: Option<u64>,
@@ -146,8 +146,8 @@ pub struct ChangedSettings {
     #[schema(value_type = Option<String>, required = false, min_length = 1, max_length = 200,
         pattern = "^[A-Za-z0-9+/;.$_()][A-Za-z0-9+/;.$_()-]*$")]
     pub dead_letter_queue: Option<Option<String>>,
-    /// What happens to such messages if there is no dead-letter queue. Default: `drop`, or `bury` for a tube that already
-    /// had jobs.
+    /// What happens to messages that exhaust their retries if there is no dead-letter queue. Default: `drop`, or `bury`
+    /// for a tube that already had jobs.
     #[serde(
         default,
         deserialize_with = "present",
@@ -235,7 +235,7 @@ pub struct ChangedSettings {
     )]
     #[schema(value_type = Option<u32>, required = false, minimum = 1, maximum = 315_360_000)]
     pub history_s: Option<Option<u32>>,
-    /// Maximum size of that history; the oldest part is deleted first. Default: 1 GiB.
+    /// Maximum size of the message history; the oldest part is deleted first. Default: 1 GiB.
     #[serde(
         default,
         deserialize_with = "nullable_integer",

@@ -70,17 +70,17 @@ pub struct Stats {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Rates, required = false)]
     pub per_minute: Option<Rates>,
-    /// From the time messages were due until their first delivery. Omitted if none was delivered recently.
+    /// The time from when a message is due until its first delivery. Omitted without recent deliveries.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Percentiles, required = false)]
     pub wait: Option<Percentiles>,
-    /// From a delivery until it was acknowledged, failed or timed out. Omitted if none did recently.
+    /// The time from a delivery until it is acknowledged, fails or times out. Omitted if none ended recently.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Percentiles, required = false)]
     pub run: Option<Percentiles>,
 }
 
-/// Times of the last five to ten minutes, estimated from the histogram of the node that responds.
+/// Durations in the last five to ten minutes, estimated from the histogram of the responding node.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Percentiles {
     /// The number of measurements.

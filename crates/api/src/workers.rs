@@ -11,7 +11,7 @@ use crate::fields::present;
 /// The header with which a worker names itself.
 pub const WORKER_NAME: HeaderName = HeaderName::from_static("trellis-worker");
 
-/// Identifies a worker. Connections that agree in all fields count as one worker.
+/// Identifies a worker. Connections with the same values in all fields count as one worker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct Worker {
     /// How it receives messages.
@@ -97,9 +97,9 @@ pub struct WorkerQuery {
 /// Workers that hold messages or wait for them.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Workers {
-    /// Those with the longest-running deliveries first.
+    /// The workers, longest-running delivery first.
     pub workers: Vec<ActiveWorker>,
-    /// Whether there are more workers, or more deliveries or watched tubes than the 100,000 that were examined.
+    /// Whether the list is incomplete: it exceeds `limit`, or only 100,000 deliveries or watched tubes were examined.
     pub more: bool,
     /// Groups that did not respond, whose data is missing. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -107,18 +107,18 @@ pub struct Workers {
     pub silent_groups: Vec<GroupId>,
 }
 
-/// A worker and what it does.
+/// A worker and its current activity.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ActiveWorker {
-    /// Who it is.
+    /// The worker's identity.
     pub worker: Worker,
-    /// Up to 20 queues of which it holds or awaits messages.
+    /// Up to 20 queues from which it holds or awaits messages.
     pub queues: Vec<String>,
     /// The number of its connections that wait for a message.
     pub waiting: u64,
     /// The number of messages that it holds.
     pub in_flight: u64,
-    /// Up to 20 of them, the longest-running first.
+    /// Up to 20 of the messages that it holds, longest-running first.
     pub messages: Vec<HeldMessage>,
 }
 
@@ -132,6 +132,6 @@ pub struct HeldMessage {
     /// When the delivery began.
     #[schema(format = DateTime)]
     pub since: String,
-    /// Milliseconds since then.
+    /// Milliseconds since the delivery began.
     pub running_ms: u64,
 }

@@ -430,7 +430,7 @@ pub(crate) enum BackupCommand {
     /// List the backups in a directory, newest first.
     #[command(aliases = ["ls"])]
     List {
-        /// The directory.
+        /// Backup directory.
         directory: PathBuf,
         /// Also read and verify each backup.
         #[arg(long)]

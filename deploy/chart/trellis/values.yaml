@@ -27,8 +27,8 @@ storage:
   # Use ReadWriteOncePod if the storage driver supports it.
   accessMode: ReadWriteOnce
 
-# A node needs 100 MiB, plus 300 bytes per job and the data in transit. Do not set a CPU limit: a throttled node is treated
-# as failed.
+# A node needs 100 MiB, plus 320 bytes per job (832 in a managed queue) and the data in transit. Do not set a CPU limit: a
+# throttled node is treated as failed.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
@@ -162,7 +162,7 @@ jobAnnotations: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# Other pods than the nodes use only its nodeAffinity.
+# Applies to the nodes. Other pods use only its nodeAffinity.
 affinity: {}
 
 # These apply to the nodes' pods.

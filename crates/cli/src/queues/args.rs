@@ -76,9 +76,9 @@ pub enum QueuesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Show what happened to a message: its state, and each attempt that history has.
+    /// Show a message's state and its recorded delivery attempts.
     ///
-    /// With the name of a queue, this is the same as `stats`.
+    /// Given a queue name instead of an ID, this is the same as `stats`.
     Show {
         /// Message ID, such as msg_41, or the ID of a beanstalkd job.
         id: String,
@@ -93,7 +93,7 @@ pub enum QueuesCommand {
     ///
     /// The queue must keep history. The copy has the same body, key, labels and priority.
     Resend {
-        /// Queue whose history has the message.
+        /// Queue whose history contains the message.
         queue: String,
         /// Message ID.
         id: String,
@@ -211,7 +211,7 @@ pub enum QueuesCommand {
     },
     /// Count the dead letters of a queue by cause.
     ///
-    /// A cause is an error with `#` for each number and ID. Pass it to --cause of `retry`, `move` or `purge`.
+    /// A cause is an error text with each number and ID replaced by `#`. Pass it to --cause of `retry`, `move` or `purge`.
     Causes {
         /// Queue in which the messages failed.
         queue: String,
@@ -248,9 +248,9 @@ pub enum QueuesCommand {
     /// Move messages to another queue or tube, except those in flight.
     #[command(alias = "mv")]
     Move {
-        /// Queue or tube that has the messages.
+        /// Source queue or tube.
         queue: String,
-        /// Queue or tube that receives them.
+        /// Target queue or tube.
         #[arg(long = "to", value_name = "QUEUE")]
         target: String,
         /// Act only on these message IDs, without asking for confirmation.

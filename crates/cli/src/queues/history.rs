@@ -173,7 +173,7 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
     };
     if without_body > 0 {
         let count = message_count(without_body as u64);
-        text += &format!("{count} could not be searched, because history does not have the body\n");
+        text += &format!("{count} could not be searched, because the body was not kept\n");
     }
     text += &format!("{}\n", results.history.summary);
     text.extend(

@@ -17,7 +17,7 @@ impl Machine {
         let sound = Self::load(self.rows()).map_err(|bad| bad.0)?;
         let parts = [
             (
-                "there are rows touched between applies",
+                "rows were modified between applies",
                 self.touched.is_empty(),
             ),
             (
@@ -29,7 +29,7 @@ impl Machine {
                 self.jobs == sound.jobs,
             ),
             (
-                "the holds differ from the reserved jobs",
+                "the reservations differ from the reserved jobs",
                 self.holds == sound.holds && self.holders == sound.holders,
             ),
             (
@@ -46,11 +46,11 @@ impl Machine {
                 self.runs == sound.runs,
             ),
             (
-                "sessions, lines or references differ",
+                "sessions, wait lists or references differ",
                 self.origins == sound.origins,
             ),
             (
-                "the due events differ from what they follow from",
+                "the timers differ from the state that they are derived from",
                 self.due == sound.due,
             ),
             (
@@ -58,15 +58,15 @@ impl Machine {
                 self.routing == sound.routing,
             ),
             (
-                "what is special about messages differs",
+                "the message metadata differs from its rows",
                 self.attributes == sound.attributes && self.dead_letters == sound.dead_letters,
             ),
             (
-                "the lanes differ from their messages",
+                "the message groups differ from their messages",
                 self.lanes == sound.lanes,
             ),
             (
-                "memos or documents differ from their rows",
+                "deduplication records or documents differ from their rows",
                 self.memos == sound.memos && self.documents == sound.documents,
             ),
             (
@@ -74,7 +74,7 @@ impl Machine {
                 self.segments == sound.segments,
             ),
             (
-                "something is left to be done between applies",
+                "work is pending between applies",
                 self.changed_lanes.is_empty()
                     && self.changed_turns.is_empty()
                     && self.freed.is_empty()
@@ -82,7 +82,7 @@ impl Machine {
                     && self.report == sound.report,
             ),
             (
-                "a count differs from what it counts",
+                "a counter differs from the actual count",
                 self.counts == sound.counts,
             ),
             (
@@ -100,7 +100,7 @@ impl Machine {
     pub(super) fn check_settled(&self) -> Result<(), BadImage> {
         for tube in self.tubes.values() {
             ensure(tube.is_wanted(), || {
-                format!("nothing keeps the tube {} alive", tube.name)
+                format!("the tube {} is unused but was not removed", tube.name)
             })?;
         }
         for (origin, live) in &self.origins {

@@ -128,7 +128,7 @@ impl Import<'_> {
             if since.elapsed().as_secs() >= self.args.wait {
                 if counts.reserved < counts.all() {
                     let why = format!(
-                        "{} could not be moved within {} s ({}): a queue's rate, concurrency or per-key limit may hold them back. Lift it, or increase --wait",
+                        "{} could not be moved within {} s ({}): a queue's rate, concurrency or per-key limit may be blocking them. Remove the limit, or increase --wait",
                         jobs(counts.all()),
                         self.args.wait,
                         counts.text()
