@@ -251,7 +251,7 @@ impl Cluster {
     ///
     /// As [`Self::kill`].
     pub fn freeze(&self, node: u16) -> io::Result<()> {
-        self.signal(node, Signal::STOP)
+        super::freeze(self.pid(node)?)
     }
 
     /// Lets a frozen node go on.

@@ -1,12 +1,14 @@
 //! Real servers as child processes: started, waited for, and killed by their pid when dropped.
 
 mod cluster;
+mod freeze;
 mod killed;
 mod node;
 mod port;
 mod server;
 
 pub use cluster::{Cluster, trellis_binary};
+use freeze::freeze;
 pub use killed::Killed;
 pub use node::{Launch, NodeProcess};
 pub use port::{free_base_port, free_port};

@@ -161,7 +161,11 @@ impl NodeProcess {
     /// There is no process.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         let no_process = || io::Error::other(format!("{} has no process", self.launch.name));
-        Ok(kill_process(self.pid().ok_or_else(no_process)?, signal)?)
+        let pid = self.pid().ok_or_else(no_process)?;
+        if signal == Signal::STOP {
+            return super::freeze(pid);
+        }
+        Ok(kill_process(pid, signal)?)
     }
 
     /// kill -9; returns when the process is gone.
