@@ -47,7 +47,7 @@ impl ArchiveWatch {
         );
         // Without records the cluster may be below feature level 3.
         if kept > 0 || current.is_some() {
-            // One command deletes only so many segments.
+            // One command deletes a limited number of segments.
             let unfinished = current.filter(|limit| kept > *limit);
             let limit = new_limit(state.disk_mark, &disks, job_bytes, current).or(unfinished);
             if let Some(limit) = limit.filter(|limit| *limit < kept) {

@@ -124,8 +124,8 @@ impl SnapshotPolicy {
 
     /// Whether to give the room of deleted jobs back now, and so to make the newest snapshot smaller: the
     /// disk is short, and either an eighth of what there was the last time is gone, or that is a while
-    /// ago; or somebody needs the snapshot or history needs the room, and most of it are jobs that are gone. Saying so counts as
-    /// having begun.
+    /// ago; or a member needs the snapshot or history needs the space, and most of it is deleted jobs. Returning true
+    /// counts as starting the compaction.
     pub(crate) fn should_compact(&mut self, view: &LogView) -> bool {
         let is_worth_it = self.compacted.is_none_or(|(begun, jobs)| {
             view.jobs < jobs - jobs / 8 || view.now >= begun + SNAPSHOT_INTERVAL_MIN

@@ -50,7 +50,7 @@ pub enum Event {
         counters: Counters,
         left: Vec<usize>,
     },
-    /// Message history was compared with so many deliveries that consumers saw. `is_short` means that the queue's limit
+    /// Message history was compared with the deliveries that consumers saw. `is_short` means that the queue's limit
     /// deletes records during the scenario.
     HistoryRead {
         attempts: u64,
