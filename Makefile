@@ -15,7 +15,7 @@ SEED ?= 1
 SECONDS ?= 60
 CRATES ?= service
 
-.PHONY: help run test quick check build install bench bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check
+.PHONY: help run test quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check
 
 define HELP
 Build and run
@@ -56,6 +56,7 @@ Longer tests
 
 Benchmarks (BENCH="..." passes further arguments)
   bench            Compare Trellis with beanstalkd
+  bench-managed    Measure webhooks, the HTTP API and CPU time against baselines; 8 minutes (ONLY=webhooks,sends ROUNDS=5)
   bench-peers      Compare Trellis with other durable queues; 15 minutes, or hours with FULL=1 (PEERS="redis etcd"
                    LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3)
   bench-scale      Measure with many tubes, connections and jobs (ONLY="ready storms" JOBS=10000000 GONE=5000000 MINUTES=10)
@@ -177,6 +178,12 @@ asked = $(if $(filter command environment,$(firstword $(origin $(1)))),$($(1)))
 PEERS_KNOBS = $(if $(PEERS),--peers "$(PEERS)") $(if $(LOADS),--loads "$(LOADS)") $(if $(CONNECTIONS),--connections "$(CONNECTIONS)") \
 	$(if $(DEPTH),--depth $(DEPTH)) $(if $(BYTES),--body-bytes $(BYTES)) $(if $(FULL),--full) \
 	$(if $(call asked,SECONDS),--seconds $(SECONDS)) $(if $(call asked,ROUNDS),--rounds $(ROUNDS))
+
+bench-managed: build
+	@sh tests/scripts/install.sh managed
+	@. tests/scripts/cache.sh; ulimit -n "$$(ulimit -H -n)"; PATH="$$BUILD_CACHE/peers:$$PATH:/usr/sbin" \
+		"$$CARGO_TARGET_DIR/release/trellis-bench" managed --trellis "$$CARGO_TARGET_DIR/release/trellis" \
+		--rounds $(or $(call asked,ROUNDS),5) $(if $(ONLY),--only "$(ONLY)") $(BENCH)
 
 bench-peers: build
 	@sh tests/scripts/install.sh peers

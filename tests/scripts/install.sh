@@ -13,6 +13,7 @@
 #   sh tests/scripts/install.sh python     the Python packages of deploy, which include ruff and mypy
 #   sh tests/scripts/install.sh memory     Python and the tools that `make memory-check` runs
 #   sh tests/scripts/install.sh peers      the servers that `make bench-peers` compares with, where available
+#   sh tests/scripts/install.sh managed    the servers that `make bench-managed` uses
 #
 # It never prompts: it runs apt-get as root or through passwordless sudo. Everything else goes into the build cache. If
 # nothing is missing, it makes no network request.
@@ -130,13 +131,17 @@ install_test() {
     has beanstalkd && has haproxy
 }
 
+install_nginx() {
+    has nginx || [ -x /usr/sbin/nginx ] || without_services apt_install nginx-light
+}
+
 install_clients() {
     # shellcheck disable=SC2046
     apt_install $(missing_tools python3=python3 php=php-cli ruby=ruby node=nodejs npm=npm go=golang-go javac=default-jdk-headless mvn=maven) \
         $(python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv) \
         $(for p in php-pda-pheanstalk ruby-beaneater; do installed "$p" || echo "$p"; done) \
         $(installed php-laravel-framework || ! knows_package php-laravel-framework || echo php-laravel-framework)
-    has nginx || [ -x /usr/sbin/nginx ] || without_services apt_install nginx-light
+    install_nginx
     sh tests/clients/build.sh
     # Ubuntu's package is a mere signpost, so another browser is as good (CHROMIUM says where it is).
     # shellcheck disable=SC2046
@@ -245,7 +250,17 @@ install_peers() {
         has "${pair%%=*}" || [ -x "/usr/sbin/${pair%%=*}" ] ||
             (without_services apt_install "${pair#*=}") || say "install: going on without ${pair#*=}"
     done
-    # Debian's server can't sync before it acknowledges, so it comes as a Go module.
+    install_nats
+}
+
+install_managed() {
+    has beanstalkd || without_services apt_install beanstalkd
+    install_nginx
+    install_nats
+}
+
+# Debian's server can't sync before it acknowledges, so it comes as a Go module.
+install_nats() {
     nats=v2.15.3
     if ! "$BUILD_CACHE/peers/nats-server" --version 2>/dev/null | grep -qx "nats-server: $nats"; then
         has go || (apt_install golang-go ca-certificates) || true
@@ -285,5 +300,6 @@ case $group in
     python) install_python ;;
     memory) install_memory ;;
     peers) install_peers ;;
-    *) die "unknown group '$group': rust, build, test, clients, nextest, dashboard, deploy, package, scripts, python, memory or peers" ;;
+    managed) install_managed ;;
+    *) die "unknown group '$group': rust, build, test, clients, nextest, dashboard, deploy, package, scripts, python, memory, peers or managed" ;;
 esac

@@ -46,6 +46,7 @@ impl Comparison {
             mix,
             connections,
             depth,
+            batch: 1,
             body_bytes: self.body_bytes,
             tubes: 1,
             tube: None,

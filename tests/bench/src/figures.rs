@@ -32,6 +32,8 @@ pub(crate) struct Figures {
     pub(crate) own_cpu_by_thread: Vec<f64>,
     /// CPU of the watched processes in the measured time, together, in cores.
     pub(crate) server_cpu_cores: Option<f64>,
+    /// The same for the busiest of them.
+    pub(crate) busiest_cpu_cores: Option<f64>,
     /// Memory that the watched processes held together when the measured time ended.
     pub(crate) server_rss_bytes: Option<u64>,
     /// The machine's load average of the last minute when the run began.
@@ -90,6 +92,15 @@ pub(crate) fn rss_bytes_of(pid: u32) -> Option<u64> {
     let statm = std::fs::read_to_string(format!("/proc/{pid}/statm")).ok()?;
     let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)
+}
+
+/// The highest resident memory of a process so far; `None` if it is gone.
+pub(crate) fn peak_rss_bytes_of(pid: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kib = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))?;
+    Some(kib.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 
 #[cfg(test)]

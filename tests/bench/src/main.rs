@@ -9,6 +9,7 @@ mod disk;
 mod drive;
 mod figures;
 mod machine;
+mod managed;
 mod pair;
 mod peers;
 mod plan;
@@ -39,6 +40,8 @@ enum Command {
     SideBySide(side_by_side::SideBySideArgs),
     /// Start each durable queue that is installed here beside a Trellis cluster, load them in turn, and print one table.
     Peers(peers::PeersArgs),
+    /// Measure webhooks, the HTTP API and CPU time, each against a baseline, and print one table.
+    Managed(managed::ManagedArgs),
     /// Start a Trellis cluster here, give it much of everything, and say what that took.
     Scale(scale::ScaleArgs),
 }
@@ -49,6 +52,7 @@ fn main() -> ExitCode {
         Command::Pair(args) => pair::run(&args),
         Command::SideBySide(args) => side_by_side::run(&args),
         Command::Peers(args) => peers::run(&args),
+        Command::Managed(args) => managed::run(&args),
         Command::Scale(args) => scale::run(&args),
     };
     match done {

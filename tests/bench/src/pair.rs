@@ -84,7 +84,11 @@ pub(crate) fn median_cells(rounds: &[Figures]) -> Vec<String> {
 
 /// The median of a figure; with an even number of rounds the lower of the middle two. NaN if there is none.
 pub(crate) fn median(rounds: &[Figures], pick: impl Fn(&Figures) -> f64) -> f64 {
-    let mut all: Vec<f64> = rounds.iter().map(pick).collect();
+    median_of(rounds.iter().map(pick).collect())
+}
+
+/// As [`median`], of plain values.
+pub(crate) fn median_of(mut all: Vec<f64>) -> f64 {
     all.sort_by(f64::total_cmp);
     all.get(all.len().saturating_sub(1) / 2)
         .copied()

@@ -38,6 +38,9 @@ pub(crate) struct Load {
     /// Operations in flight per connection. With `delivery` always 1.
     #[arg(long, default_value_t = 1)]
     pub(crate) depth: usize,
+    /// Messages per request, with the dialects `http` and `nats`. The rate counts messages.
+    #[arg(long, default_value_t = 1)]
+    pub(crate) batch: usize,
     /// Bytes of a job's body; incompressible.
     #[arg(long, default_value_t = 256)]
     pub(crate) body_bytes: usize,
@@ -140,6 +143,17 @@ impl Plan {
             ensure!(
                 load.mix != Mix::Delivery && load.rate.is_none(),
                 "etcd has no --mix delivery and no --rate here"
+            );
+        }
+        ensure!(
+            load.batch == 1
+                || (load.batch > 1 && matches!(load.dialect, Tongue::Http | Tongue::Nats)),
+            "--batch must be 1, or more with the dialects http and nats"
+        );
+        if load.batch > 1 || load.dialect == Tongue::Http {
+            ensure!(
+                load.depth == 1 && load.mix != Mix::Delivery,
+                "batches and the dialect http support neither --depth nor --mix delivery"
             );
         }
         let mut load = load.clone();

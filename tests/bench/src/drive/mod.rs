@@ -19,10 +19,11 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::figures::{Figures, Latency, cpu_seconds_of, load_average, rss_bytes_of};
 use crate::plan::{Mix, Plan};
-pub(crate) use dialect::Tongue;
+pub(crate) use dialect::{Tongue, send_body};
 use etcd::EtcdThread;
 use tally::Tally;
 use thread::DriverThread;
+pub(crate) use thread::body;
 
 /// Moments of a run, in nanoseconds since the threads started together.
 #[derive(Clone, Copy, Debug)]
@@ -96,6 +97,12 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<Figures> {
         whole.add(&tally);
     }
 
+    let cores: Option<Vec<f64>> = cpu_before.zip(cpu_after).map(|(before, after)| {
+        let used = after.iter().zip(before);
+        used.map(|(after, before)| (after - before) / load.seconds)
+            .collect()
+    });
+    let operations = whole.operations * load.batch as u64;
     Ok(Figures {
         targets: plan.targets.iter().map(ToString::to_string).collect(),
         mix: load.mix,
@@ -110,8 +117,8 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<Figures> {
         rate: load.rate,
         warm_up_seconds: load.warm_up,
         seconds: load.seconds,
-        operations: whole.operations,
-        per_second: whole.operations as f64 / load.seconds,
+        operations,
+        per_second: operations as f64 / load.seconds,
         failed: whole.failed,
         failures: whole.failures,
         latency: whole
@@ -120,9 +127,8 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<Figures> {
             .map(|(step, histogram)| (step.name(), Latency::of(histogram)))
             .collect(),
         own_cpu_by_thread,
-        server_cpu_cores: cpu_before
-            .zip(cpu_after)
-            .map(|(before, after)| (after - before) / load.seconds),
+        server_cpu_cores: cores.as_ref().map(|cores| cores.iter().sum()),
+        busiest_cpu_cores: cores.and_then(|cores| cores.into_iter().reduce(f64::max)),
         server_rss_bytes: rss.filter(|_| !plan.watched.is_empty()),
         load_average,
     })
@@ -134,9 +140,8 @@ pub(crate) fn prove(target: SocketAddr, tongue: Tongue, patience: Duration) -> a
         return etcd::prove(target, patience);
     }
     let place = dialect::Place {
-        number: 0,
         founds_tube: true,
-        depth: 1,
+        ..Default::default()
     };
     let dialect = dialect::dialect(tongue, place).context("no dialect for a plain socket")?;
     let tube = TubeName::parse(b"bench-proof")?;
@@ -170,10 +175,10 @@ fn sleep_until(moment: Instant) {
     std::thread::sleep(moment.saturating_duration_since(Instant::now()));
 }
 
-/// CPU seconds of all watched processes; `None` if none is watched or one is gone.
-fn server_cpu(watched: &[u32]) -> Option<f64> {
+/// CPU seconds of each watched process; `None` if none is watched or one is gone.
+fn server_cpu(watched: &[u32]) -> Option<Vec<f64>> {
     if watched.is_empty() {
         return None;
     }
-    watched.iter().map(|pid| cpu_seconds_of(*pid)).sum()
+    watched.iter().map(|pid| cpu_seconds_of(*pid)).collect()
 }

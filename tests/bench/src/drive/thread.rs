@@ -82,6 +82,7 @@ impl DriverThread {
                     number: 2 * number + side,
                     founds_tube,
                     depth: load.depth,
+                    batch: load.batch,
                 };
                 thread.add(plan, target(at), place, first, actor)
             };
@@ -373,7 +374,7 @@ pub(super) fn thread_cpu() -> Duration {
 }
 
 /// Bytes that no compression makes shorter, the same for each run.
-pub(super) fn body(bytes: usize) -> Bytes {
+pub(crate) fn body(bytes: usize) -> Bytes {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut body = Vec::with_capacity(bytes + 8);
     while body.len() < bytes {

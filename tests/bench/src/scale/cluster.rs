@@ -146,6 +146,7 @@ pub(super) fn closed(mix: Mix, connections: usize, seconds: f64) -> Load {
         mix,
         connections,
         depth: 1,
+        batch: 1,
         body_bytes: 256,
         tubes: 1,
         tube: None,

@@ -3,6 +3,7 @@
 mod beanstalkd;
 mod etcd;
 mod nats;
+mod nginx;
 mod rabbitmq;
 mod redis;
 mod site;
@@ -133,10 +134,20 @@ impl Server {
 
     /// Waits until each of the first `count` targets takes a job.
     fn wait_for(&mut self, count: usize) -> anyhow::Result<()> {
+        let tongue = self.tongue;
+        self.wait_until(count, |address| drive::prove(address, tongue, PROOF_MAX))
+    }
+
+    /// Waits until `check` succeeds for each of the first `count` targets.
+    fn wait_until(
+        &mut self,
+        count: usize,
+        check: impl Fn(SocketAddr) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let begun = Instant::now();
         for target in self.targets.iter().take(count) {
             let address: SocketAddr = target.parse()?;
-            while let Err(last) = drive::prove(address, self.tongue, PROOF_MAX) {
+            while let Err(last) = check(address) {
                 for child in &mut self.children {
                     if let Some(status) = child.try_wait()? {
                         bail!(

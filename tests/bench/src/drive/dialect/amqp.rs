@@ -396,6 +396,7 @@ mod tests {
             number: 0,
             founds_tube: true,
             depth: 2,
+            batch: 1,
         })
     }
 

@@ -4,7 +4,9 @@
 //! None of them knows a socket.
 
 mod amqp;
+mod batched;
 mod beanstalk;
+mod http;
 mod nats;
 mod redis;
 mod slots;
@@ -16,7 +18,10 @@ use clap::ValueEnum;
 use trellis_wire::beanstalk::{Reply, Request};
 
 use self::amqp::Amqp;
+use self::batched::Batched;
 use self::beanstalk::Beanstalk;
+use self::http::Http;
+pub(crate) use self::http::send_body;
 use self::nats::Nats;
 use self::redis::Redis;
 
@@ -27,6 +32,8 @@ pub(crate) enum Tongue {
     /// beanstalkd's protocol.
     #[default]
     Beanstalk,
+    /// Trellis's HTTP API: put is a send, reserve a pull, and delete a settlement.
+    Http,
     /// RESP: put is LPUSH, reserve BRPOPLPUSH to a list of the connection's own, delete LREM from that.
     Redis,
     /// NATS JetStream: a work-queue stream of three replicas, pulled one by one, each acknowledgement confirmed.
@@ -59,6 +66,19 @@ pub(super) struct Place {
     pub(super) founds_tube: bool,
     /// Operations that it has under way at once.
     pub(super) depth: usize,
+    /// Messages per operation.
+    pub(super) batch: usize,
+}
+
+impl Default for Place {
+    fn default() -> Self {
+        Self {
+            number: 0,
+            founds_tube: false,
+            depth: 1,
+            batch: 1,
+        }
+    }
 }
 
 /// A conversation in `tongue`; `None` if that one is not spoken over a plain socket.
@@ -66,6 +86,8 @@ pub(super) fn dialect(tongue: Tongue, place: Place) -> Option<Box<dyn Dialect>> 
     Some(match tongue {
         Tongue::Beanstalk => Box::new(Beanstalk::new()),
         Tongue::Redis => Box::new(Redis::new(place)),
+        Tongue::Http => Box::new(Http::new(place)),
+        Tongue::Nats if place.batch > 1 => Box::new(Batched::new(Nats::new(place), place.batch)),
         Tongue::Nats => Box::new(Nats::new(place)),
         Tongue::Amqp => Box::new(Amqp::new(place)),
         Tongue::Etcd => return None,

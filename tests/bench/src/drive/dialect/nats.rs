@@ -147,14 +147,15 @@ impl Dialect for Nats {
                 self.publish(subject.as_bytes(), Kind::Put, body, out);
             }
             Request::Reserve | Request::ReserveWithTimeout(_) => {
-                let payload = format!(r#"{{"batch":1,"expires":{PULL_EXPIRES}}}"#);
+                let batch = self.place.batch;
+                let payload = format!(r#"{{"batch":{batch},"expires":{PULL_EXPIRES}}}"#);
                 let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}.workers", self.stream());
                 let inbox = format!("{}pull", self.inbox());
                 let length = payload.len();
                 out.extend_from_slice(
                     format!("PUB {subject} {inbox} {length}\r\n{payload}\r\n").as_bytes(),
                 );
-                self.slots.open(Asked::Pull);
+                (0..batch).for_each(|_| self.slots.open(Asked::Pull));
             }
             Request::Delete(job) => {
                 let subject = self.taken.remove(job).unwrap_or_default();
@@ -238,6 +239,7 @@ mod tests {
             number: 3,
             founds_tube: false,
             depth: 1,
+            batch: 1,
         };
         let mut nats = Nats::new(place);
         let mut out = BytesMut::new();
@@ -270,6 +272,7 @@ mod tests {
             number: 0,
             founds_tube: false,
             depth: 1,
+            batch: 1,
         };
         let mut nats = Nats::new(place);
         let mut out = BytesMut::new();

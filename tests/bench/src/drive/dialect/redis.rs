@@ -163,6 +163,7 @@ mod tests {
             number: 7,
             founds_tube: true,
             depth: 1,
+            batch: 1,
         };
         let mut redis = Redis::new(place);
         let mut out = BytesMut::new();

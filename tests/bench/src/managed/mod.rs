@@ -1,0 +1,207 @@
+//! `trellis-bench managed`: managed queues and CPU cost, each as a ratio to a baseline in the same run.
+
+mod webhooks;
+mod workload;
+
+use std::path::PathBuf;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+
+use self::workload::{Sample, System, Workload};
+use crate::comparison::Comparison;
+use crate::drive::Tongue;
+use crate::pair::median_of;
+use crate::plan::Mix;
+use crate::servers::Site;
+use crate::{machine, table};
+
+/// A pair of runs is repeated if the hypervisor took more than this share of the CPU time.
+const STEAL_MAX: f64 = 0.005;
+const ATTEMPTS_MAX: usize = 5;
+
+/// `trellis-bench managed`
+#[derive(Debug, Args)]
+pub(crate) struct ManagedArgs {
+    #[command(flatten)]
+    comparison: Comparison,
+    /// The number of messages that wait for webhooks.
+    #[arg(long, default_value_t = 100_000)]
+    backlog: usize,
+    /// Measure only these rows, such as `webhooks,sends`.
+    #[arg(long, value_delimiter = ',', value_parser = ROWS.map(|row| row.id))]
+    only: Vec<String>,
+    /// The `beanstalkd` binary.
+    #[arg(long, default_value = "beanstalkd")]
+    beanstalkd: PathBuf,
+    /// The `nats-server` binary.
+    #[arg(long, default_value = "nats-server")]
+    nats: PathBuf,
+    /// The `nginx` binary.
+    #[arg(long, default_value = "nginx")]
+    nginx: PathBuf,
+}
+
+/// A workload and its baseline, each with its description.
+struct Row {
+    id: &'static str,
+    subject: (&'static str, Workload),
+    baseline: (&'static str, Workload),
+}
+
+const ONE_WEBHOOK: Workload = Workload::Webhooks(1, Some(256));
+
+const ROWS: [Row; 7] = [
+    Row {
+        id: "webhooks",
+        subject: ("Webhooks into nginx, concurrency 256", ONE_WEBHOOK),
+        baseline: ("Cycles, 256 connections", Workload::Cycles(256)),
+    },
+    Row {
+        id: "queues",
+        subject: (
+            "Webhooks from 1,000 queues",
+            Workload::Webhooks(1_000, None),
+        ),
+        baseline: ("Webhooks from one queue", ONE_WEBHOOK),
+    },
+    Row {
+        id: "lone",
+        subject: ("Latency of a lone webhook", Workload::LoneWebhook),
+        baseline: ("Put to a waiting worker", Workload::LoneDelivery),
+    },
+    Row {
+        id: "sends",
+        subject: (
+            "HTTP sends, 64 connections to one node",
+            Workload::Sends(Tongue::Http),
+        ),
+        baseline: ("Puts", Workload::Sends(Tongue::Beanstalk)),
+    },
+    Row {
+        id: "batches",
+        subject: (
+            "HTTP send, pull and settle, batches of 100",
+            Workload::Batches(Tongue::Http),
+        ),
+        baseline: ("NATS, 3 replicas, synced", Workload::Batches(Tongue::Nats)),
+    },
+    Row {
+        id: "put-cpu",
+        subject: (
+            "Busiest node's CPU per put, 256 connections",
+            Workload::CpuTime(System::Trellis, Mix::Put, 256),
+        ),
+        baseline: (
+            "beanstalkd without a log",
+            Workload::CpuTime(System::Beanstalkd, Mix::Put, 256),
+        ),
+    },
+    Row {
+        id: "cycle-cpu",
+        subject: (
+            "Busiest node's CPU per cycle, 64 connections",
+            Workload::CpuTime(System::Trellis, Mix::Cycle, 64),
+        ),
+        baseline: (
+            "beanstalkd without a log",
+            Workload::CpuTime(System::Beanstalkd, Mix::Cycle, 64),
+        ),
+    },
+];
+
+const HEAD: [&str; 7] = [
+    "Workload",
+    "Result",
+    "Baseline",
+    "Result",
+    "Ratio",
+    "Range",
+    "Peak memory",
+];
+
+/// The samples of a workload and of its baseline.
+type Pair = (Sample, Sample);
+
+/// Measures the rows and prints the table. Returns false if a row could not be measured.
+pub(crate) fn run(args: &ManagedArgs) -> anyhow::Result<bool> {
+    let comparison = &args.comparison;
+    ensure!(comparison.rounds >= 1, "--rounds must be at least 1");
+    ensure!(args.backlog >= 1_000, "--backlog must be at least 1000");
+    let site = Site::new(&comparison.data_dir)?;
+    println!("{}", machine::described(&comparison.data_dir));
+    println!("medians of {} pairs of runs\n", comparison.rounds);
+    let is_selected = |row: &&Row| args.only.is_empty() || args.only.iter().any(|id| id == row.id);
+    let (mut measured, mut is_complete) = (Vec::new(), true);
+    for row in ROWS.iter().filter(is_selected) {
+        let pairs = (0..comparison.rounds).map(|_| measure_pair(row, args, &site));
+        match pairs.collect::<anyhow::Result<Vec<Pair>>>() {
+            Ok(pairs) => measured.push((row, pairs)),
+            Err(error) => {
+                eprintln!("trellis-bench: {}: {error:#}", row.id);
+                is_complete = false;
+            }
+        }
+    }
+    print!(
+        "{}",
+        table::grid(&HEAD, measured.iter().map(|(row, pairs)| cells(row, pairs)))
+    );
+    let by_id = measured.iter().map(|(row, pairs)| (row.id, pairs));
+    comparison.write(&by_id.collect::<std::collections::BTreeMap<_, _>>())?;
+    Ok(is_complete)
+}
+
+fn measure_pair(row: &Row, args: &ManagedArgs, site: &Site) -> anyhow::Result<Pair> {
+    for _ in 0..ATTEMPTS_MAX {
+        let (stolen_before, total_before) = cpu_ticks()?;
+        let baseline = row.baseline.1.measure(args, site)?;
+        let subject = row.subject.1.measure(args, site)?;
+        let (stolen, total) = cpu_ticks()?;
+        let steal = (stolen - stolen_before) / (total - total_before);
+        eprintln!(
+            "{}: {:.1} against {:.1}, {:.1}% steal time",
+            row.id,
+            subject.value,
+            baseline.value,
+            steal * 100.0
+        );
+        if steal <= STEAL_MAX {
+            return Ok((subject, baseline));
+        }
+    }
+    bail!("{ATTEMPTS_MAX} pairs in a row had steal time; use a quieter machine")
+}
+
+/// The stolen and the total CPU time since boot.
+fn cpu_ticks() -> anyhow::Result<(f64, f64)> {
+    let stat = std::fs::read_to_string("/proc/stat")?;
+    // The columns after the eighth, which is the stolen time, repeat parts of the first two.
+    let columns = stat.split_whitespace().skip(1).take(8).map(str::parse);
+    let ticks = columns.collect::<Result<Vec<f64>, _>>()?;
+    Ok((
+        *ticks.last().context("/proc/stat is empty")?,
+        ticks.iter().sum(),
+    ))
+}
+
+fn cells(row: &Row, pairs: &[Pair]) -> Vec<String> {
+    let median = |pick: fn(&Pair) -> f64| median_of(pairs.iter().map(pick).collect());
+    let result = |value: f64, workload: Workload| {
+        let decimals = usize::from(value < 100.0);
+        format!("{value:.decimals$}{}", workload.unit())
+    };
+    let ratio: fn(&Pair) -> f64 = |(subject, baseline)| subject.value / baseline.value;
+    let lowest = pairs.iter().map(ratio).fold(f64::INFINITY, f64::min);
+    let highest = pairs.iter().map(ratio).fold(0.0, f64::max);
+    let peak_mib = median(|(subject, _)| subject.peak_bytes as f64) / f64::from(1 << 20);
+    vec![
+        row.subject.0.to_owned(),
+        result(median(|(subject, _)| subject.value), row.subject.1),
+        row.baseline.0.to_owned(),
+        result(median(|(_, baseline)| baseline.value), row.baseline.1),
+        format!("{:.2}", median(ratio)),
+        format!("{lowest:.2} to {highest:.2}"),
+        format!("{peak_mib:.0} MiB"),
+    ]
+}

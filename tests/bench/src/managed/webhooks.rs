@@ -1,0 +1,220 @@
+//! Webhook loads, set up through the HTTP API.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::mpsc;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use ureq::Agent;
+
+use crate::drive::{body, send_body};
+use crate::pair::median_of;
+
+/// The messages of one send.
+const BATCH: usize = 100;
+/// The connections that create and fill queues.
+const FILLERS: usize = 8;
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How long a cluster may deliver nothing.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The time between lone messages, in which the cluster becomes idle.
+const LONE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A client of one node's HTTP API.
+pub(super) struct Api {
+    agent: Agent,
+    address: String,
+}
+
+/// Messages that wait for a webhook.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Backlog {
+    pub(super) queues: usize,
+    pub(super) messages: usize,
+    pub(super) body_bytes: usize,
+    /// Of each queue; `None` is the default.
+    pub(super) concurrency: Option<u32>,
+}
+
+impl Api {
+    pub(super) fn new(address: &str) -> Self {
+        let config = Agent::config_builder()
+            .proxy(None)
+            .http_status_as_error(false)
+            .max_idle_connections_per_host(FILLERS)
+            .timeout_global(Some(PATIENCE));
+        Self {
+            agent: config.build().into(),
+            address: address.to_owned(),
+        }
+    }
+
+    fn call(&self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(format!("http://{}/v1/{path}", self.address));
+        let mut response = self.agent.run(request.body(body)?)?;
+        let (status, text) = (response.status(), response.body_mut().read_to_string()?);
+        ensure!(status.is_success(), "{method} {path}: {status}: {text}");
+        Ok(serde_json::from_str(&text).unwrap_or_default())
+    }
+
+    fn create_webhook(
+        &self,
+        queue: &str,
+        receiver: &str,
+        concurrency: Option<u32>,
+    ) -> anyhow::Result<()> {
+        let mut consumer = json!({"kind": "url", "url": format!("http://{receiver}/")});
+        if let Some(concurrency) = concurrency {
+            consumer["concurrency"] = concurrency.into();
+        }
+        self.call("PUT", &format!("queues/{queue}"), "{}")?;
+        self.call(
+            "PUT",
+            &format!("queues/{queue}/consumer"),
+            &consumer.to_string(),
+        )?;
+        Ok(())
+    }
+
+    /// Fills queues while outgoing traffic is paused. Returns the number of messages.
+    fn fill(&self, backlog: Backlog, receiver: &str) -> anyhow::Result<usize> {
+        self.call("POST", "outgoing/pause", "")?;
+        let per_queue = backlog.messages.div_ceil(backlog.queues);
+        let batch = per_queue.min(BATCH);
+        let sends = per_queue.div_ceil(batch) * backlog.queues;
+        let messages = send_body(&body(backlog.body_bytes), batch);
+        in_parallel(backlog.queues, |number| {
+            self.create_webhook(&format!("hooks-{number}"), receiver, backlog.concurrency)
+        })?;
+        in_parallel(sends, |number| {
+            let path = format!("queues/hooks-{}/messages", number % backlog.queues);
+            self.call("POST", &path, &messages).map(drop)
+        })?;
+        Ok(sends * batch)
+    }
+}
+
+fn in_parallel(
+    count: usize,
+    work: impl Fn(usize) -> anyhow::Result<()> + Sync,
+) -> anyhow::Result<()> {
+    thread::scope(|scope| {
+        let work = &work;
+        let threads: Vec<_> = (0..FILLERS)
+            .map(|first| scope.spawn(move || (first..count).step_by(FILLERS).try_for_each(work)))
+            .collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().ok().context("a thread panicked")?)
+    })
+}
+
+/// The number of jobs in all tubes and states, from beanstalkd's `stats`.
+fn count_jobs(connection: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
+    connection.get_mut().write_all(b"stats\r\n")?;
+    let mut head = String::new();
+    connection.read_line(&mut head)?;
+    let length = head.trim().strip_prefix("OK ");
+    let length: usize = length.with_context(|| format!("stats: {head}"))?.parse()?;
+    let mut text = vec![0; length + 2];
+    connection.read_exact(&mut text)?;
+    let text = String::from_utf8(text)?;
+    let counts = text.lines().filter_map(|line| {
+        let (state, count) = line.strip_prefix("current-jobs-")?.split_once(": ")?;
+        (state != "urgent").then(|| count.trim().parse::<usize>())
+    });
+    Ok(counts.sum::<Result<usize, _>>()?)
+}
+
+/// Returns the deliveries per second while a backlog drains. Its first and last tenth are not measured, and the
+/// measurement ends after `limit`. `tubes` is a node's beanstalkd address.
+pub(super) fn drain(
+    api: &Api,
+    tubes: &str,
+    receiver: &str,
+    backlog: Backlog,
+    limit: Duration,
+) -> anyhow::Result<f64> {
+    let total = api.fill(backlog, receiver)?;
+    let mut connection = BufReader::new(TcpStream::connect(tubes)?);
+    let mut wait_for = |jobs: usize, limit: Duration| -> anyhow::Result<(usize, Instant)> {
+        let deadline = Instant::now() + limit;
+        loop {
+            sleep(POLL_INTERVAL);
+            let (left, now) = (count_jobs(&mut connection)?, Instant::now());
+            if left <= jobs || now >= deadline {
+                return Ok((left, now));
+            }
+        }
+    };
+    api.call("POST", "outgoing/resume", "")?;
+    let (first, start) = wait_for(total - total / 10, PATIENCE)?;
+    let (last, end) = wait_for(total / 10, limit)?;
+    ensure!(
+        last < first,
+        "{first} of {total} messages were left at the start of the measurement, and as many at its end"
+    );
+    // A dropped message also leaves the backlog.
+    let totals = &api.call("GET", "queues/hooks-0/stats", "")?["totals"];
+    ensure!(totals["failed"] == 0, "deliveries failed: {totals}");
+    Ok((first - last) as f64 / (end - start).as_secs_f64())
+}
+
+/// Returns the median microseconds from the start of a send until its webhook arrives, on an otherwise idle cluster.
+pub(super) fn lone_latency(
+    api: &Api,
+    body_bytes: usize,
+    duration: Duration,
+) -> anyhow::Result<f64> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    api.create_webhook("lone", &listener.local_addr()?.to_string(), None)?;
+    let (sender, arrivals) = mpsc::channel();
+    // Blocks in `accept` until this process exits.
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let sender = sender.clone();
+            thread::spawn(move || receive(stream, &sender));
+        }
+    });
+    let message = send_body(&body(body_bytes), 1);
+    let deliver = || -> anyhow::Result<f64> {
+        sleep(LONE_INTERVAL);
+        let start = Instant::now();
+        api.call("POST", "queues/lone/messages", &message)?;
+        let arrival = arrivals
+            .recv_timeout(PATIENCE)
+            .context("no webhook arrived")?;
+        Ok((arrival - start).as_secs_f64() * 1e6)
+    };
+    // The first delivery waits until a node has noticed the new consumer.
+    deliver()?;
+    let (mut latencies, deadline) = (vec![deliver()?], Instant::now() + duration);
+    while Instant::now() < deadline {
+        latencies.push(deliver()?);
+    }
+    Ok(median_of(latencies))
+}
+
+/// Reports the arrival time of each request on a connection, and responds with 204.
+fn receive(stream: TcpStream, arrivals: &mpsc::Sender<Instant>) -> anyhow::Result<()> {
+    let mut stream = BufReader::new(stream);
+    let (mut line, mut length) = (String::new(), 0);
+    while stream.read_line(&mut line)? > 0 {
+        if let Some(value) = line.strip_prefix("content-length: ") {
+            length = value.trim().parse()?;
+        } else if line == "\r\n" {
+            stream.read_exact(&mut vec![0; length])?;
+            arrivals.send(Instant::now())?;
+            stream
+                .get_mut()
+                .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")?;
+        }
+        line.clear();
+    }
+    Ok(())
+}

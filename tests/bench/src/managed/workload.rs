@@ -1,0 +1,159 @@
+//! The workloads. Each is measured on servers that are started for it, so that no earlier load affects it.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde::Serialize;
+
+use super::ManagedArgs;
+use super::webhooks::{self, Api, Backlog};
+use crate::drive::{self, Tongue};
+use crate::figures::{Figures, peak_rss_bytes_of};
+use crate::plan::{Load, Mix, Plan, report_failures};
+use crate::servers::{NatsSync, Server, Site, free_ports};
+
+/// The distance from a node's beanstalkd port to its HTTP API, in `trellis local`.
+const API_PORT_OFFSET: u16 = 3;
+const BATCH: usize = 100;
+const BATCH_CONNECTIONS: usize = 8;
+
+/// A system that both speaks beanstalkd's protocol and has its CPU time measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum System {
+    Trellis,
+    Beanstalkd,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Workload {
+    /// Webhooks per second into nginx, from this many queues with this concurrency each.
+    Webhooks(usize, Option<u32>),
+    /// Microseconds from a lone HTTP send to its webhook.
+    LoneWebhook,
+    /// Microseconds from a lone put to a waiting worker.
+    LoneDelivery,
+    /// Cycles per second over this many connections to all nodes.
+    Cycles(usize),
+    /// Sends per second over 64 connections to one node.
+    Sends(Tongue),
+    /// Messages per second that are sent, pulled and settled in batches.
+    Batches(Tongue),
+    /// Microseconds of CPU time per operation in the busiest process, over this many connections.
+    CpuTime(System, Mix, usize),
+}
+
+/// The result of one run.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Sample {
+    pub(super) value: f64,
+    /// The highest resident memory of any server process.
+    pub(super) peak_bytes: u64,
+}
+
+impl Workload {
+    pub(super) fn unit(self) -> &'static str {
+        match self {
+            Self::LoneWebhook | Self::LoneDelivery | Self::CpuTime(..) => " µs",
+            _ => "/s",
+        }
+    }
+
+    pub(super) fn measure(self, args: &ManagedArgs, site: &Site) -> anyhow::Result<Sample> {
+        let server = self.start(args, site)?;
+        let value = self.run(args, site, &server)?;
+        let peaks = server.pids().into_iter().filter_map(peak_rss_bytes_of);
+        let peak_bytes = peaks.max().context("the server has exited")?;
+        Ok(Sample { value, peak_bytes })
+    }
+
+    fn start(self, args: &ManagedArgs, site: &Site) -> anyhow::Result<Server> {
+        let (program, nodes) = (&args.comparison.trellis, args.comparison.nodes);
+        match self {
+            Self::Batches(Tongue::Nats) => {
+                Server::nats(&args.nats, NatsSync::Always, &site.launch("nats")?)
+            }
+            Self::CpuTime(System::Beanstalkd, ..) => {
+                Server::beanstalkd(&args.beanstalkd, &[], &site.launch("beanstalkd")?)
+            }
+            _ => {
+                let settings = ["push_allow=127.0.0.1/32".to_owned()];
+                let (port, launch) = (free_ports(nodes * 10)?, site.launch("trellis")?);
+                Server::trellis_at(program, nodes, port, &settings, &launch)
+            }
+        }
+    }
+
+    fn run(self, args: &ManagedArgs, site: &Site, server: &Server) -> anyhow::Result<f64> {
+        let comparison = &args.comparison;
+        let duration = Duration::from_secs_f64(comparison.seconds);
+        let targets = |dialect| match dialect {
+            Tongue::Http => server.targets.iter().map(|it| api_address(it)).collect(),
+            _ => Ok(server.targets.clone()),
+        };
+        let drive = |targets: &[String], load: Load| -> anyhow::Result<Figures> {
+            let figures = drive::run(&Plan::new(targets, &load, &server.pids())?)?;
+            ensure!(report_failures(&figures), "operations failed");
+            Ok(figures)
+        };
+        let api = || api_address(&server.targets[0]).map(|address| Api::new(&address));
+        Ok(match self {
+            Self::Webhooks(queues, concurrency) => {
+                let nginx = Server::nginx(&args.nginx, &site.launch("nginx")?)?;
+                let backlog = Backlog {
+                    queues,
+                    messages: args.backlog,
+                    body_bytes: comparison.body_bytes,
+                    concurrency,
+                };
+                webhooks::drain(
+                    &api()?,
+                    &server.targets[0],
+                    &nginx.targets[0],
+                    backlog,
+                    duration,
+                )?
+            }
+            Self::LoneWebhook => webhooks::lone_latency(&api()?, comparison.body_bytes, duration)?,
+            Self::LoneDelivery => {
+                let load = Load {
+                    rate: Some(100.0),
+                    ..comparison.load(Mix::Delivery, 1, 1)
+                };
+                let figures = drive(&server.targets, load)?;
+                figures
+                    .latency
+                    .get("delivery")
+                    .context("no job arrived")?
+                    .p50_us
+            }
+            Self::Cycles(connections) => {
+                drive(&server.targets, comparison.load(Mix::Cycle, connections, 1))?.per_second
+            }
+            Self::Sends(dialect) => {
+                let load = Load {
+                    dialect,
+                    ..comparison.load(Mix::Put, 64, 1)
+                };
+                drive(&targets(dialect)?[..1], load)?.per_second
+            }
+            Self::Batches(dialect) => {
+                let load = Load {
+                    dialect,
+                    batch: BATCH,
+                    ..comparison.load(Mix::Cycle, BATCH_CONNECTIONS, 1)
+                };
+                drive(&targets(dialect)?, load)?.per_second
+            }
+            Self::CpuTime(_, mix, connections) => {
+                let figures = drive(&server.targets, comparison.load(mix, connections, 1))?;
+                let cores = figures.busiest_cpu_cores.context("the server has exited")?;
+                cores / figures.per_second * 1e6
+            }
+        })
+    }
+}
+
+fn api_address(tubes: &str) -> anyhow::Result<String> {
+    let (host, port) = tubes.rsplit_once(':').context("an address has no port")?;
+    Ok(format!("{host}:{}", port.parse::<u16>()? + API_PORT_OFFSET))
+}
