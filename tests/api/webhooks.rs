@@ -2,7 +2,7 @@
 //! replays what the receiver did.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     env,
     net::SocketAddr,
     sync::{
@@ -298,6 +298,55 @@ fn a_receiver_that_hangs_holds_up_no_other_and_addresses_are_guarded() {
         count.parse::<usize>().ok()
     });
     assert!(counts.next() >= Some(500));
+}
+
+#[test]
+fn a_backlog_is_delivered_in_batches_over_reused_connections() {
+    const MESSAGES: usize = 3_000;
+    const CONCURRENCY: usize = 64;
+    let binary = trellis_binary().expect("the binary was built");
+    let cluster = Cluster::start_in(&binary, 1, OPEN).expect("a cluster");
+    // One message hangs. The others of its batch must not wait for it.
+    let receiver = Receiver::start(|delivery| match &delivery.body[..] {
+        b"1500" => Reaction::Silence(Duration::from_secs(600)),
+        _ => Reaction::Answer(200, ""),
+    });
+    let settings = json!({"processing_timeout_s": 600});
+    done(&cluster, 0, "PUT", "/v1/queues/q", &settings);
+    send(&cluster, 0, "q", MESSAGES);
+    // Too large for the memory that a batch reserves, if the batch is small.
+    let large = json!({"messages": vec![json!({"body": "x".repeat(120_000)}); 3]});
+    done(&cluster, 0, "POST", "/v1/queues/q/messages", &large);
+    let commands = || -> f64 {
+        let metrics = get(cluster.admin_address(0), "/metrics").expect("metrics");
+        let mut lines = metrics.lines();
+        let sum = lines.find_map(|line| line.strip_prefix("trellis_commands_per_entry_sum "));
+        sum.and_then(|sum| sum.parse().ok()).expect("a number")
+    };
+    let before = commands();
+    let consumer = json!({"kind": "url", "url": receiver.url(), "concurrency": CONCURRENCY});
+    done(&cluster, 0, "PUT", "/v1/queues/q/consumer", &consumer);
+    for expected in (2..=MESSAGES + 2).step_by(300) {
+        wait_for("more deliveries", || {
+            let all = totals(&cluster, 0, "q");
+            (all["done"].as_u64() >= Some(expected as u64))
+                .then_some(())
+                .ok_or(all)
+        });
+    }
+
+    let seen = receiver.seen();
+    assert_eq!(seen.len(), MESSAGES + 3, "each message is sent once");
+    assert!(seen.iter().all(|it| it.header("queue-attempt") == "1"));
+    // Without batches, each message needs a pull and a settlement.
+    let commands = commands() - before;
+    assert!(commands < 1.5 * MESSAGES as f64, "{commands} commands");
+    let connections: BTreeSet<_> = seen.iter().map(|it| it.port).collect();
+    assert!(
+        connections.len() <= 3 * CONCURRENCY,
+        "{} connections",
+        connections.len()
+    );
 }
 
 /// While a receiver is left alone no message dies. Two that he can never take are the oldest, and tried first.

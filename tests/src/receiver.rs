@@ -15,6 +15,8 @@ pub struct Delivery {
     pub headers: Vec<(String, String)>,
     /// What was sent.
     pub body: Vec<u8>,
+    /// The sender's port, which identifies the connection.
+    pub port: u16,
 }
 
 impl Delivery {
@@ -84,7 +86,8 @@ fn serve(
     log: &Mutex<Vec<Delivery>>,
 ) -> Option<()> {
     let mut reader = BufReader::new(stream);
-    while let Some(delivery) = read(&mut reader).ok().flatten() {
+    while let Some(mut delivery) = read(&mut reader).ok().flatten() {
+        delivery.port = stream.peer_addr().ok()?.port();
         log.lock().ok()?.push(delivery.clone());
         match react(&delivery) {
             Reaction::Answer(status, header) => {

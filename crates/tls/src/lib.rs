@@ -27,6 +27,7 @@ pub use pair::provider;
 pub use peers::{NoTls, PeerTls};
 pub use pem::normalize_pem;
 pub use port::{PortFigures, PortState};
+pub use rustls::ClientConfig;
 pub use secret::{hmac_sha256, is_same, sha256};
 pub use server::{ClientCertificates, ServerTls, begins_with_tls};
 pub use socket::TlsSocket;

@@ -70,6 +70,10 @@ impl Worker {
                 heard.unwrap_or(None)
             }
         };
+        if !matches!(heard, Some(Ok(_))) {
+            // The session has ended, so a further command must fail at once instead of waiting for its timeout.
+            self.answers.close();
+        }
         as_answer(heard)
     }
 

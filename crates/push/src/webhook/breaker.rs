@@ -119,6 +119,11 @@ impl CircuitBreaker {
         }
     }
 
+    /// Whether a delivery has succeeded, and none has failed since.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.newest_success.is_some() && self.open.is_none() && self.failing.is_empty()
+    }
+
     /// Starts the next pause. It does not wait for the trial's result, because the receiver may hang.
     pub(crate) fn start_round(&mut self, now: Instant) {
         if matches!(self.permission(now), Permission::Trials(2..)) {

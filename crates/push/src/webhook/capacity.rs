@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use trellis_types::limits;
 
 /// The maximum number of concurrent deliveries on a node, in addition to the one reserved for each queue.
 const DELIVERIES_MAX: u64 = 2_000;
@@ -11,6 +12,9 @@ const DELIVERIES_MIN: u64 = 16;
 const FULL_MEMORY_BYTES: u64 = 4 << 30;
 /// The minimum charge for a body, which also bounds the number of reserved deliveries.
 const CHARGE_MIN: u32 = 12 * 1024;
+/// Batches fill at most this many of a node's deliveries. That saturates the CPU with fast receivers, and more would only
+/// cost connections and memory. Slow receivers get further messages one by one.
+const BATCHED_MAX: usize = 256;
 
 /// The capacity that all queues of a node share.
 pub(crate) struct Capacity {
@@ -19,21 +23,83 @@ pub(crate) struct Capacity {
     reserved_bytes: Arc<Semaphore>,
     shared_bytes: Arc<Semaphore>,
     pool_bytes: u32,
+    /// The part of `deliveries` that batches leave free.
+    unbatched: usize,
+}
+
+/// Capacity for the messages of one pull, reserved before their sizes are known.
+pub(crate) struct BatchReservation {
+    deliveries: OwnedSemaphorePermit,
+    /// Twice [`Self::bytes_max`], which covers both the bodies and the minimum charge of each.
+    bytes: OwnedSemaphorePermit,
+}
+
+impl BatchReservation {
+    pub(crate) fn messages(&self) -> u32 {
+        u32::try_from(self.deliveries.num_permits()).unwrap_or(u32::MAX)
+    }
+
+    /// The total size of the bodies that is certain to fit.
+    pub(crate) fn bytes_max(&self) -> u64 {
+        u64::from(self.messages()) * u64::from(CHARGE_MIN)
+    }
+
+    /// Returns a delivery permit and a memory permit for each body, or `None` if they do not all fit.
+    pub(crate) fn split(
+        &mut self,
+        bodies: impl Iterator<Item = u32>,
+    ) -> Option<Vec<(OwnedSemaphorePermit, OwnedSemaphorePermit)>> {
+        bodies
+            .map(|body_bytes| {
+                let memory = self.bytes.split(body_bytes.max(CHARGE_MIN) as usize)?;
+                Some((self.deliveries.split(1)?, memory))
+            })
+            .collect()
+    }
+
+    /// Keeps only the permit for one delivery.
+    pub(crate) fn into_delivery(mut self) -> Option<OwnedSemaphorePermit> {
+        self.deliveries.split(1)
+    }
 }
 
 impl Capacity {
     /// The two pools together get 1/32 of the memory.
     pub(crate) fn new(memory_bytes: u64) -> Self {
         let deliveries = DELIVERIES_MAX * memory_bytes.min(FULL_MEMORY_BYTES) / FULL_MEMORY_BYTES;
+        let deliveries = deliveries.max(DELIVERIES_MIN) as usize;
         let pool_bytes = u32::try_from(memory_bytes / 64)
             .unwrap_or(u32::MAX)
             .max(CHARGE_MIN);
         Self {
-            deliveries: Arc::new(Semaphore::new(deliveries.max(DELIVERIES_MIN) as usize)),
+            deliveries: Arc::new(Semaphore::new(deliveries)),
             reserved_bytes: Arc::new(Semaphore::new(pool_bytes as usize)),
             shared_bytes: Arc::new(Semaphore::new(pool_bytes as usize)),
             pool_bytes,
+            unbatched: deliveries.saturating_sub(BATCHED_MAX),
         }
+    }
+
+    /// Reserves what is free now, for at least two and at most `wanted` messages. Queues that wait have precedence.
+    pub(crate) fn try_reserve_batch(&self, wanted: u64) -> Option<BatchReservation> {
+        let bytes_each = 2 * CHARGE_MIN;
+        let free = (self
+            .deliveries
+            .available_permits()
+            .saturating_sub(self.unbatched))
+        .min(self.shared_bytes.available_permits() / bytes_each as usize)
+        .min(limits::MESSAGES_PER_COMMAND_MAX);
+        let count = u32::try_from(wanted.min(free as u64))
+            .ok()
+            .filter(|count| *count > 1)?;
+        Some(BatchReservation {
+            deliveries: Arc::clone(&self.deliveries)
+                .try_acquire_many_owned(count)
+                .ok()?,
+            bytes: Arc::clone(&self.shared_bytes)
+                .try_acquire_many_owned(count * bytes_each)
+                .ok()?,
+        })
     }
 
     /// Waits until a body fits. A body that exceeds its pool takes the whole pool.
@@ -70,6 +136,42 @@ mod tests {
                 deliveries
             );
         }
+    }
+
+    #[test]
+    fn batches_leave_capacity_for_single_deliveries() {
+        let capacity = Capacity::new(4 << 30);
+        assert!(capacity.try_reserve_batch(1).is_none());
+        let batches: Vec<_> = std::iter::from_fn(|| capacity.try_reserve_batch(1_000)).collect();
+        let sizes: Vec<_> = batches.iter().map(BatchReservation::messages).collect();
+        assert_eq!(sizes, [100, 100, 56]);
+        assert_eq!(capacity.deliveries.available_permits(), 2_000 - BATCHED_MAX);
+    }
+
+    #[test]
+    fn bodies_within_the_limit_of_a_batch_fit_and_the_rest_is_returned() {
+        let capacity = Capacity::new(256 << 20);
+        let mut batch = capacity.try_reserve_batch(10).expect("capacity");
+        let largest = u32::try_from(batch.bytes_max()).expect("a small limit");
+        let bodies = [0; 8].into_iter().chain([largest]);
+        let permits = batch.split(bodies).expect("room");
+        drop(batch);
+        assert_eq!(capacity.deliveries.available_permits(), 125 - permits.len());
+        let charged = (8 * CHARGE_MIN + largest) as usize;
+        assert_eq!(
+            capacity.shared_bytes.available_permits(),
+            (4 << 20) - charged
+        );
+    }
+
+    #[test]
+    fn an_oversized_body_keeps_only_its_delivery_permit() {
+        let capacity = Capacity::new(256 << 20);
+        let mut batch = capacity.try_reserve_batch(2).expect("capacity");
+        assert!(batch.split([1 << 20].into_iter()).is_none());
+        let _delivery = batch.into_delivery().expect("a permit");
+        assert_eq!(capacity.deliveries.available_permits(), 124);
+        assert_eq!(capacity.shared_bytes.available_permits(), 4 << 20);
     }
 
     #[test]

@@ -43,6 +43,10 @@ pub(crate) struct WebhookConfig {
 }
 
 impl WebhookConfig {
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.0.into())
+    }
+
     pub(crate) fn of(queue: &Queue) -> Option<Self> {
         let consumer = Notes::read(&queue.notes).consumer?;
         Some(Self {

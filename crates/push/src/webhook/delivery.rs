@@ -9,25 +9,19 @@ use std::{
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use jiff::fmt::rfc2822::DateTimeParser;
-use reqwest::{Client, Response, StatusCode, Url, header, redirect};
+use reqwest::{Response, StatusCode, header};
 use trellis_api::trace::TRACEPARENT;
 use trellis_types::{JobId, TubeName, limits};
 
 use super::{
     breaker::FailureKind,
-    headers::Headers,
+    config::WebhookConfig,
+    connections::Connections,
     redact,
-    secret::{Secret, sign},
-    url_policy::{AddressRefused, Lookup, PolicyResolver, UrlPolicy},
+    secret::sign,
+    url_policy::{AddressRefused, Lookup, UrlPolicy},
 };
 
-/// Connect timeouts, which are fixed per client. A delivery uses the longest that is shorter than its own timeout,
-/// so that an unreachable receiver is not taken for a slow one.
-const CONNECT_TIMEOUTS_MS: [u64; 4] = [10_000, 4_500, 1_900, 900];
-/// How long an idle connection stays open.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of idle connections to one receiver.
-const IDLE_MAX: usize = 8;
 /// The maximum number of bytes read from a response body.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// The number of bytes kept from a response body. It exceeds the length of an error, so that a secret is still
@@ -51,48 +45,19 @@ pub(crate) struct Sender {
 
 #[derive(Clone)]
 enum Route {
-    Network {
-        secure: Clients,
-        /// Used for `http` URLs, which may only point to networks in `push_allow`.
-        plain: Clients,
-    },
+    Network(Arc<Connections>),
     Custom(Transport),
 }
 
-/// HTTP clients with their connect timeouts, the longest first.
-type Clients = Vec<(Duration, Client)>;
-
-impl Route {
-    async fn execute(
-        &self,
-        request: http::Request<Bytes>,
-        timeout: Duration,
-    ) -> reqwest::Result<Response> {
-        let clients = match self {
-            Self::Custom(transport) => return Ok(transport(request).await.into()),
-            Self::Network { plain, .. } if request.uri().scheme_str() == Some("http") => plain,
-            Self::Network { secure, .. } => secure,
-        };
-        let fitting = clients.iter().find(|(connect, _)| *connect < timeout);
-        let (_, client) = fitting.unwrap_or(&clients[0]);
-        client.execute(request.try_into()?).await
-    }
-}
-
 /// A message and its destination.
-pub(crate) struct WebhookRequest {
+pub(crate) struct WebhookRequest<'a> {
     pub(crate) job: JobId,
     pub(crate) attempt: u32,
-    pub(crate) queue: TubeName,
+    pub(crate) queue: &'a TubeName,
     pub(crate) body: Bytes,
     /// A valid `traceparent`.
     pub(crate) trace: Option<String>,
-    pub(crate) url: Url,
-    pub(crate) secrets: Vec<Secret>,
-    pub(crate) headers: Headers,
-    pub(crate) id_prefix: String,
-    /// The request timeout.
-    pub(crate) timeout: Duration,
+    pub(crate) config: &'a WebhookConfig,
     /// The current Unix time in seconds.
     pub(crate) now: u64,
 }
@@ -130,39 +95,10 @@ impl Sender {
             );
             trellis_tls::outgoing_without_roots()
         })?;
-        let client = |plain: bool, connect: Duration| -> Result<Client, String> {
-            let resolver = PolicyResolver {
-                policy: policy.clone(),
-                plain,
-                lookup: Arc::clone(lookup),
-            };
-            Client::builder()
-                .tls_backend_preconfigured(tls.clone())
-                .dns_resolver(Arc::new(resolver))
-                // A redirect or a proxy would bypass the URL policy.
-                .redirect(redirect::Policy::none())
-                .no_proxy()
-                .referer(false)
-                .user_agent(concat!("trellis/", env!("CARGO_PKG_VERSION")))
-                .connect_timeout(connect)
-                .pool_idle_timeout(IDLE_TIMEOUT)
-                .pool_max_idle_per_host(IDLE_MAX)
-                .build()
-                .map_err(|error| describe_error(&error))
-        };
-        let clients = |plain| -> Result<Clients, String> {
-            let timeouts = CONNECT_TIMEOUTS_MS.into_iter().map(Duration::from_millis);
-            timeouts
-                .map(|connect| Ok((connect, client(plain, connect)?)))
-                .collect()
-        };
-        Ok(Self {
-            route: Route::Network {
-                secure: clients(false)?,
-                plain: clients(true)?,
-            },
-            policy,
-        })
+        let connections =
+            Connections::new(&policy, lookup, &tls).map_err(|error| describe_error(&error))?;
+        let route = Route::Network(Arc::new(connections));
+        Ok(Self { policy, route })
     }
 
     pub(crate) fn with_transport(policy: UrlPolicy, transport: Transport) -> Self {
@@ -171,7 +107,7 @@ impl Sender {
     }
 
     /// Makes one delivery attempt.
-    pub(crate) async fn send(&self, webhook: WebhookRequest) -> (DeliveryOutcome, Option<u16>) {
+    pub(crate) async fn send(&self, webhook: WebhookRequest<'_>) -> (DeliveryOutcome, Option<u16>) {
         let mut status = None;
         (self.exchange(webhook, &mut status).await, status)
     }
@@ -179,26 +115,28 @@ impl Sender {
     /// Sets `received` to the status of the response, if there is one.
     async fn exchange(
         &self,
-        webhook: WebhookRequest,
+        webhook: WebhookRequest<'_>,
         received: &mut Option<u16>,
     ) -> DeliveryOutcome {
+        let config = webhook.config;
+        let (url, timeout) = (&config.endpoint.url, config.request_timeout());
         // A literal address never reaches the resolver.
-        if let Err(refused) = self.policy.check(webhook.url.as_str()) {
+        if let Err(refused) = self.policy.check(url.as_str()) {
             return DeliveryOutcome::Refused(refused.to_string());
         }
-        let id = format!("{}msg_{}", webhook.id_prefix, webhook.job);
+        let id = format!("{}msg_{}", config.id_prefix, webhook.job);
         let kind = match serde_json::from_slice::<serde::de::IgnoredAny>(&webhook.body) {
             Ok(_) => "application/json",
             Err(_) => "application/octet-stream",
         };
-        let signature = sign(&webhook.secrets, &id, webhook.now, &webhook.body);
-        let mut request = http::Request::post(webhook.url.as_str());
-        for (name, value) in webhook.headers.iter() {
+        let signature = sign(&config.secrets, &id, webhook.now, &webhook.body);
+        let mut request = http::Request::post(url.as_str());
+        for (name, value) in config.headers.iter() {
             request = request.header(name, value);
         }
         // Receivers ignore a repeated `traceparent`, so a custom one takes precedence.
         if let Some(trace) = webhook.trace
-            && webhook.headers.iter().all(|(name, _)| name != TRACEPARENT)
+            && config.headers.iter().all(|(name, _)| name != TRACEPARENT)
         {
             request = request.header(TRACEPARENT, trace);
         }
@@ -217,7 +155,10 @@ impl Sender {
             }
         };
         let exchange = async {
-            let response = self.route.execute(request, webhook.timeout).await?;
+            let response = match &self.route {
+                Route::Network(connections) => connections.execute(request, timeout).await?,
+                Route::Custom(transport) => transport(request).await.into(),
+            };
             let (status, headers) = (response.status(), response.headers().clone());
             *received = Some(status.as_u16());
             // A success must not become a timeout because its body is slow.
@@ -227,9 +168,9 @@ impl Sender {
             };
             Ok((status, headers, body, unread))
         };
-        match tokio::time::timeout(webhook.timeout, exchange).await {
+        match tokio::time::timeout(timeout, exchange).await {
             Err(_) => DeliveryOutcome::Failed {
-                error: format!("no response within {} s", webhook.timeout.as_secs()),
+                error: format!("no response within {} s", timeout.as_secs()),
                 pause: None,
                 kind: FailureKind::ServerError,
             },
@@ -244,7 +185,7 @@ impl Sender {
                         "redirects are not followed; Location: {}",
                         redact::url_without_credentials(location)
                     ),
-                    None => redact::response_text(&body, &webhook.url, &webhook.headers),
+                    None => redact::response_text(&body, url, &config.headers),
                 };
                 classify_response(
                     status,
@@ -412,7 +353,13 @@ fn to_error_line(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use trellis_types::Seconds;
+
     use super::*;
+    use crate::{
+        notes::{Consumer, Kind},
+        webhook::{Endpoint, Headers},
+    };
 
     fn classify(status: u16, retry_after: Option<&str>, retry: Option<&str>) -> DeliveryOutcome {
         let status = StatusCode::from_u16(status).expect("a status");
@@ -472,20 +419,28 @@ mod tests {
         assert_eq!(explain_certificate_error("connection refused"), None);
     }
 
-    fn request_to(url: &str) -> WebhookRequest {
-        WebhookRequest {
-            job: JobId(1),
-            attempt: 1,
-            queue: TubeName::default_tube(),
-            body: Bytes::from_static(b"1"),
-            trace: None,
-            url: url.parse().expect("a URL"),
+    async fn send_to(sender: &Sender, url: &str) -> DeliveryOutcome {
+        let mut consumer = Consumer::new(Kind::Url);
+        url.clone_into(&mut consumer.url);
+        let config = WebhookConfig {
+            endpoint: Endpoint::of(&consumer).expect("a URL"),
             secrets: Vec::new(),
             headers: Headers::default(),
             id_prefix: String::new(),
-            timeout: Duration::from_secs(10),
+            timeout: Seconds(10),
+            ordered: false,
+            outage_grace: Duration::ZERO,
+        };
+        let webhook = WebhookRequest {
+            job: JobId(1),
+            attempt: 1,
+            queue: &TubeName::default_tube(),
+            body: Bytes::from_static(b"1"),
+            trace: None,
+            config: &config,
             now: 0,
-        }
+        };
+        sender.send(webhook).await.0
     }
 
     #[tokio::test]
@@ -498,10 +453,7 @@ mod tests {
             Box::pin(async move { response })
         });
         let sender = Sender::with_transport(UrlPolicy::default(), transport);
-        let outcome = sender
-            .send(request_to("https://hooks.example/in?key=1"))
-            .await
-            .0;
+        let outcome = send_to(&sender, "https://hooks.example/in?key=1").await;
         assert!(
             matches!(&outcome, DeliveryOutcome::Failed { error, .. } if error.ends_with("Location: /in/")),
             "{outcome:?}"
@@ -535,7 +487,7 @@ mod tests {
         let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
         let sender = Sender::new(policy, &crate::webhook::system_lookup()).expect("a client");
         for _ in 0..2 {
-            assert_eq!(sender.send(request_to(&url)).await.0, DeliveryOutcome::Done);
+            assert_eq!(send_to(&sender, &url).await, DeliveryOutcome::Done);
             // The connection returns to the pool in a task of its own.
             tokio::task::yield_now().await;
         }
@@ -550,8 +502,7 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
         let here: Lookup = Arc::new(|_| Box::pin(async { Ok(vec![[127, 0, 0, 1].into()]) }));
         let sender = Sender::new(UrlPolicy::default(), &here).expect("a client");
-        let webhook = request_to(&format!("https://hooks.example:{port}/"));
-        let (outcome, _) = sender.send(webhook).await;
+        let outcome = send_to(&sender, &format!("https://hooks.example:{port}/")).await;
         assert!(
             matches!(&outcome, DeliveryOutcome::Refused(why) if why.contains("127.0.0.1")),
             "{outcome:?}"

@@ -22,6 +22,8 @@ use crate::{
 
 /// The interval between checks for changed queue settings.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum number of idle sessions that a node keeps for reuse.
+const IDLE_SESSIONS_MAX: usize = 256;
 
 /// The state that all queue workers share.
 pub(crate) struct Shared {
@@ -33,10 +35,28 @@ pub(crate) struct Shared {
     /// All tasks that pull or deliver messages.
     pub(crate) tasks: TaskTracker,
     /// Idle sessions. All queues share one pool, because sessions count against the limit on HTTP requests.
-    pub(crate) idle: Mutex<Vec<Worker>>,
+    idle: Mutex<Vec<Worker>>,
 }
 
 impl Shared {
+    /// Returns an idle or new session, or `None` if this node is not serving.
+    pub(crate) fn session(&self) -> Option<Worker> {
+        let idle = self.idle.lock().pop();
+        idle.or_else(|| self.core.worker().ok())
+    }
+
+    /// Keeps a session that holds no messages.
+    pub(crate) fn reuse_session(&self, session: Worker) {
+        let mut idle = self.idle.lock();
+        if idle.len() < IDLE_SESSIONS_MAX {
+            idle.push(session);
+        }
+    }
+
+    pub(crate) fn close_idle_sessions(&self) {
+        drop(std::mem::take(&mut *self.idle.lock()));
+    }
+
     /// Returns the locally applied configuration of a queue, or `None` if nothing may be sent.
     pub(crate) fn config(&self, name: &TubeName) -> Option<WebhookConfig> {
         let cluster = self.node.members().cluster().unwrap_or_default();

@@ -1,11 +1,13 @@
 //! Delivers the messages of a queue to a URL.
 //!
 //! The `dispatcher` runs one `queue_worker` for each queue that has a webhook consumer. The worker pulls messages
-//! as its circuit `breaker` allows, and `delivery` sends them to destinations that the `url_policy` permits.
+//! as its circuit `breaker` allows, and `delivery` sends them to destinations that the `url_policy` permits,
+//! over pooled `connections`.
 
 mod breaker;
 mod capacity;
 mod config;
+mod connections;
 mod delivery;
 mod dispatcher;
 mod headers;

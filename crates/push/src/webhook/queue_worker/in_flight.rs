@@ -1,0 +1,290 @@
+//! Sends pulled messages, and settles them according to the receiver's responses.
+
+use std::{iter, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+use trellis_api::trace::{TRACEPARENT, is_traceparent};
+use trellis_node::{CommandError, Delivered, Unanswered, Worker, load_body};
+use trellis_queue::managed::{End, Order, Settle, Settling, WebhookResponse};
+use trellis_types::{JobId, limits};
+
+use super::{DeliveryPermit, QueueWorker, RETRY_DELAY};
+use crate::{
+    notes::stop_consumer,
+    webhook::{
+        breaker::Failure,
+        config::WebhookConfig,
+        delivery::{DeliveryOutcome, WebhookRequest},
+        redact,
+        stall::detect_stall,
+    },
+};
+
+/// The maximum number of attempts to settle a message.
+const SETTLE_ATTEMPTS: usize = 3;
+
+/// The permits of one message: for the delivery, and for the memory of its body.
+type Permits = (Option<DeliveryPermit>, OwnedSemaphorePermit);
+
+impl QueueWorker {
+    /// Sends the messages that `session` holds, concurrently.
+    pub(super) fn start_deliveries(
+        self: &Arc<Self>,
+        session: Worker,
+        messages: impl Iterator<Item = (Delivered, Permits)>,
+        config: &Arc<WebhookConfig>,
+    ) {
+        let deliveries = messages.map(|(delivered, (permit, memory))| {
+            let in_flight = InFlight {
+                queue_worker: Arc::clone(self),
+                permit,
+            };
+            let config = Arc::clone(config);
+            async move {
+                let delivery = in_flight.queue_worker.deliver(delivered, &config, memory);
+                (delivery.await, in_flight)
+            }
+        });
+        let settling = Arc::clone(self).settle_deliveries(session, deliveries.collect());
+        drop(self.shared.tasks.spawn(settling));
+    }
+
+    /// Settles deliveries as they end, so that a slow one delays no other. Those that end during one command share
+    /// the next.
+    async fn settle_deliveries(
+        self: Arc<Self>,
+        mut session: Worker,
+        mut deliveries: JoinSet<(Settling, InFlight)>,
+    ) {
+        let (mut unsettled, mut has_panicked) = (Vec::new(), false);
+        loop {
+            let first = tokio::select! {
+                first = deliveries.join_next() => first,
+                () = sleep(RETRY_DELAY), if !unsettled.is_empty() => None,
+            };
+            let ended = first
+                .into_iter()
+                .chain(iter::from_fn(|| deliveries.try_join_next()));
+            let ended = ended.inspect(|result| has_panicked |= result.is_err());
+            let (items, _permits): (Vec<_>, Vec<_>) = ended.flatten().unzip();
+            unsettled.extend(items);
+            if deliveries.is_empty() {
+                if self.settle(&mut session, unsettled).await && !has_panicked {
+                    self.shared.reuse_session(session);
+                }
+                return;
+            }
+            // A command with an unknown outcome ends its session, which would return the messages that are still in
+            // flight. Repeating a settlement is harmless.
+            if let Ok(mut other) = self.shared.core.worker()
+                && self.settle(&mut other, unsettled.clone()).await
+            {
+                unsettled.clear();
+            }
+        }
+    }
+
+    /// Sends one message, and returns how to settle it.
+    async fn deliver(
+        &self,
+        delivered: Delivered,
+        config: &WebhookConfig,
+        memory: OwnedSemaphorePermit,
+    ) -> Settling {
+        let Delivered { message, body, .. } = delivered;
+        let (job, attempt, started) = (message.job, message.attempt, Instant::now());
+        let settling = |end, response| Settling {
+            job,
+            attempt,
+            end,
+            response,
+        };
+        let Ok(body) = load_body(body).await else {
+            // The local disk is failing. Another node can deliver its copy of the message.
+            return settling(release(Duration::ZERO, Order::Own), None);
+        };
+        let mut labels = message.labels.into_iter();
+        let trace = labels.find(|(name, value)| name == TRACEPARENT && is_traceparent(value));
+        let webhook = WebhookRequest {
+            job,
+            attempt,
+            queue: &self.queue,
+            body,
+            trace: trace.map(|(_, value)| value),
+            config,
+            now: self.shared.core.wall_ms() / 1_000,
+        };
+        let ((outcome, status), was_stalled) = detect_stall(self.shared.sender.send(webhook)).await;
+        drop(memory);
+        self.shared.metrics.delivered(&outcome, started.elapsed());
+        let mut error = match &outcome {
+            DeliveryOutcome::Failed { error, .. } | DeliveryOutcome::Refused(error) => {
+                error[..error.floor_char_boundary(limits::ERROR_BYTES_MAX)].to_owned()
+            }
+            _ => String::new(),
+        };
+        let end = match outcome {
+            DeliveryOutcome::Failed { .. }
+                if was_stalled && started.elapsed() >= config.request_timeout() =>
+            {
+                release(Duration::ZERO, Order::Own)
+            }
+            outcome => {
+                self.settlement_for(job, started, message.failures > 0, outcome)
+                    .await
+            }
+        };
+        // A failure has its own copy.
+        if !matches!(end, End::Release { .. }) {
+            error.clear();
+        }
+        settling(end, Some(WebhookResponse { status, error }))
+    }
+
+    /// Records the outcome of a delivery and decides how to settle the message.
+    async fn settlement_for(
+        &self,
+        job: JobId,
+        sent: Instant,
+        is_retry: bool,
+        outcome: DeliveryOutcome,
+    ) -> End {
+        let (core, queue) = (&self.shared.core, &self.queue);
+        if outcome == DeliveryOutcome::Done {
+            self.record_success(job, sent);
+            return End::Done;
+        }
+        // A follower may not have applied an acknowledged change of the consumer yet.
+        let is_current = core.catch_up().await.is_ok();
+        let settings = core.look(|machine| {
+            machine
+                .settings(queue)
+                .map(|(queue, totals)| (queue.clone(), totals.done))
+        });
+        let config = settings
+            .flatten()
+            .and_then(|(queue, done)| Some((WebhookConfig::of(&queue)?, done)));
+        let Some((config, done)) =
+            config.filter(|(config, _)| is_current && config.endpoint == self.endpoint)
+        else {
+            return release(Duration::ZERO, Order::Own);
+        };
+        *self.done_at_failure.lock() = done;
+        match outcome {
+            DeliveryOutcome::Done => End::Done,
+            DeliveryOutcome::Rejected { error } => {
+                self.record_success(job, sent);
+                End::Dead { error }
+            }
+            DeliveryOutcome::Failed { error, pause, kind } => {
+                *self.last_error.lock() = Some(error.clone());
+                let failure = Failure {
+                    job,
+                    sent,
+                    is_retry,
+                    kind,
+                    retry_after: pause,
+                    done,
+                };
+                let mut breaker = self.breaker.lock();
+                let was_open = breaker.open_until().is_some();
+                let excused = breaker.record_failure(failure, config.outage_grace, Instant::now());
+                match (was_open, breaker.open_until().is_some()) {
+                    (false, true) => {
+                        let error = redact::for_log(&error);
+                        tracing::warn!(%queue, error, "the webhook receiver is failing; circuit breaker opened")
+                    }
+                    (true, false) => self.recovered.notify_one(),
+                    _ => {}
+                }
+                match excused {
+                    // The next trial is then another message, unless that has to wait for this one.
+                    Some(delay) if was_open && !config.ordered => release(delay, Order::Back),
+                    Some(delay) => release(delay, Order::Own),
+                    None => End::Fail {
+                        delay_ms: ms(pause.unwrap_or_default()),
+                        error,
+                    },
+                }
+            }
+            DeliveryOutcome::Refused(why) => {
+                tracing::warn!(%queue, why, "webhook not sent");
+                self.open_breaker(why)
+            }
+            DeliveryOutcome::Gone => {
+                let why = "the receiver responded with 410 Gone";
+                let end = self.open_breaker(why.to_owned());
+                tracing::warn!(%queue, why, "webhook delivery stopped until the consumer is set again");
+                stop_consumer(core, queue, &self.endpoint, why).await;
+                end
+            }
+        }
+    }
+
+    fn record_success(&self, job: JobId, sent: Instant) {
+        self.breaker.lock().record_success(job, sent);
+        if self.last_error.lock().take().is_some() {
+            self.recovered.notify_one();
+        }
+    }
+
+    /// Opens the breaker for an error that the message did not cause.
+    fn open_breaker(&self, error: String) -> End {
+        *self.last_error.lock() = Some(error);
+        let (mut breaker, now) = (self.breaker.lock(), Instant::now());
+        breaker.open(Duration::ZERO, now);
+        release(breaker.open_until().unwrap_or(now) - now, Order::Own)
+    }
+
+    /// Returns false if the result is unknown, in which case the session cannot be reused.
+    pub(super) async fn settle(&self, session: &mut Worker, items: Vec<Settling>) -> bool {
+        let settle = Settle {
+            tube: self.queue.clone(),
+            items,
+        };
+        for _ in 0..SETTLE_ATTEMPTS {
+            match session.settle(settle.clone()).await {
+                Ok(_) | Err(CommandError::Refused(_)) => return true,
+                Err(CommandError::Unanswered(Unanswered::NoMajority)) => {}
+                Err(_) => return false,
+            }
+        }
+        false
+    }
+}
+
+/// Returns the message to the queue with a delay, without counting a failure.
+pub(super) fn release(pause: Duration, order: Order) -> End {
+    End::Release {
+        delay_ms: ms(pause),
+        order,
+        priority: None,
+    }
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Holds the permit of a delivery until it ends for any reason.
+struct InFlight {
+    queue_worker: Arc<QueueWorker>,
+    permit: Option<DeliveryPermit>,
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        // Hand the reserved permit to the pending pull, so that its shared permit returns to the pool.
+        let is_reserved = |permit: &DeliveryPermit| permit.is_reserved;
+        let mut next_permit = self.queue_worker.next_permit.lock();
+        if self.permit.as_ref().is_some_and(is_reserved)
+            && !next_permit.as_ref().is_none_or(is_reserved)
+        {
+            std::mem::swap(&mut self.permit, &mut next_permit);
+        }
+    }
+}

@@ -1,0 +1,403 @@
+//! Pulls the messages of one queue, like any other worker, and delivers them to its webhook receiver.
+
+mod in_flight;
+
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, watch},
+    time::{Instant, sleep},
+};
+use trellis_node::{Delivered, Worker};
+use trellis_queue::{
+    LEVEL_3, Machine, Protocol, WorkerInfo,
+    managed::{Order, Pull, Settling},
+};
+use trellis_types::{JobId, Seconds, TubeName, limits};
+
+use self::in_flight::release;
+use super::{
+    breaker::{CircuitBreaker, Permission},
+    capacity::BatchReservation,
+    config::{Endpoint, WebhookConfig},
+    dispatcher::Shared,
+};
+
+/// The time that a lease allows for settling the message, in addition to the request timeout.
+const SETTLE_MARGIN: Seconds = Seconds(5);
+/// How long a pulled message may wait for memory. This is part of [`SETTLE_MARGIN`].
+const MEMORY_WAIT: Duration = Duration::from_secs(1);
+/// The delay between attempts to reach the cluster.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The number of messages at each end of a queue that are searched for untried ones.
+const EXAMINED_MAX: usize = 5_000;
+/// The interval between checks whether the limits of a queue allow another trial.
+const LIMIT_POLL: Duration = Duration::from_millis(20);
+
+type ConfigUpdates = watch::Receiver<Option<Arc<WebhookConfig>>>;
+
+/// Delivers messages from this node to one version of a queue's webhook consumer.
+pub(crate) struct QueueWorker {
+    queue: TubeName,
+    shared: Arc<Shared>,
+    pub(crate) breaker: Mutex<CircuitBreaker>,
+    pub(crate) endpoint: Endpoint,
+    /// How deliveries to the endpoint appear in lists of workers and in history.
+    identity: Arc<WorkerInfo>,
+    /// The latest error since the last success.
+    pub(crate) last_error: Mutex<Option<String>>,
+    /// The queue's count of finished messages at the latest failure.
+    pub(crate) done_at_failure: Mutex<u64>,
+    /// Ends a pause when the breaker closes.
+    recovered: Notify,
+    /// One permit reserved for this queue, so that slow receivers of other queues cannot starve it.
+    reserved: Arc<Semaphore>,
+    /// The permit for the message that is being pulled.
+    next_permit: Mutex<Option<DeliveryPermit>>,
+}
+
+/// Capacity for one delivery.
+struct DeliveryPermit {
+    _permit: OwnedSemaphorePermit,
+    /// Whether this is the queue's reserved permit rather than one from the shared pool.
+    is_reserved: bool,
+}
+
+impl DeliveryPermit {
+    fn reserved(permit: OwnedSemaphorePermit) -> Self {
+        Self {
+            _permit: permit,
+            is_reserved: true,
+        }
+    }
+
+    fn shared(permit: OwnedSemaphorePermit) -> Self {
+        Self {
+            _permit: permit,
+            is_reserved: false,
+        }
+    }
+}
+
+/// The result of a pull.
+struct Batch {
+    /// Holds the messages. They return to the queue if it is dropped.
+    session: Worker,
+    messages: Vec<Delivered>,
+    /// The configuration changed during the pull. The session cannot wait again.
+    is_outdated: bool,
+}
+
+impl QueueWorker {
+    pub(crate) fn new(queue: TubeName, endpoint: Endpoint, shared: Arc<Shared>) -> Arc<Self> {
+        let mut host = endpoint.url.host_str().unwrap_or_default().to_owned();
+        host.truncate(host.floor_char_boundary(limits::WORKER_TEXT_BYTES_MAX));
+        Arc::new(Self {
+            identity: WorkerInfo::at(Protocol::Webhook, host),
+            queue,
+            shared,
+            breaker: Mutex::default(),
+            endpoint,
+            last_error: Mutex::default(),
+            done_at_failure: Mutex::default(),
+            recovered: Notify::new(),
+            reserved: Arc::new(Semaphore::new(1)),
+            next_permit: Mutex::default(),
+        })
+    }
+
+    /// Runs until the configuration becomes `None`. Deliveries in flight at that point still complete.
+    pub(crate) async fn run(self: Arc<Self>, mut changes: ConfigUpdates) {
+        // Messages of the current round of trials; the next one is last.
+        let mut trials = Vec::new();
+        loop {
+            let Some(config) = changes.borrow_and_update().clone() else {
+                return;
+            };
+            if let Some(pause) = self.step(&config, &mut trials, &mut changes).await {
+                tokio::select! {
+                    () = sleep(pause) => {}
+                    () = self.recovered.notified() => {}
+                    _ = changes.changed() => {}
+                }
+            }
+        }
+    }
+
+    /// Sends what the circuit breaker allows next, or returns how long to pause.
+    async fn step(
+        self: &Arc<Self>,
+        config: &Arc<WebhookConfig>,
+        trials: &mut Vec<(JobId, u32)>,
+        changes: &mut ConfigUpdates,
+    ) -> Option<Duration> {
+        let (core, now) = (&self.shared.core, Instant::now());
+        if self.breaker.lock().is_retry_after_active(now) {
+            trials.clear();
+        }
+        while let Some(&(job, attempts)) = trials.last() {
+            let state = core.look(|machine| {
+                // Another node may have tried it since.
+                machine
+                    .message(job)
+                    .filter(|it| it.attempt == attempts && it.queue == self.queue)?;
+                machine
+                    .is_candidate(job)
+                    .then(|| machine.would_reserve(std::slice::from_ref(&self.queue)))
+            });
+            match state.flatten() {
+                None => drop(trials.pop()),
+                Some(false) => return Some(LIMIT_POLL),
+                Some(true) => {
+                    let pause = self.send_next(config, Some(job), changes).await;
+                    // It stays on the list if another node has just used up the queue's limit.
+                    if pause.is_none() {
+                        trials.pop();
+                    }
+                    return pause;
+                }
+            }
+        }
+        let permission = self.breaker.lock().permission(now);
+        *trials = match permission {
+            Permission::Wait(until) => return Some(until - now),
+            Permission::All => Vec::new(),
+            Permission::Trials(limit) => self.trial_candidates(limit),
+        };
+        if trials.is_empty() {
+            if let ControlFlow::Break(pause) = self.send_batch(config, changes).await {
+                return pause;
+            }
+            return self.send_next(config, None, changes).await;
+        }
+        self.breaker.lock().start_round(now);
+        None
+    }
+
+    /// Returns the messages for a round of trials, with their attempt counts. The next one to try is last.
+    fn trial_candidates(&self, limit: usize) -> Vec<(JobId, u32)> {
+        let found = self.shared.core.look(|machine| {
+            let mut all = machine.candidates(&self.queue);
+            let front: Vec<_> = all.by_ref().take(EXAMINED_MAX).collect();
+            let back: Vec<_> = all.rev().take(EXAMINED_MAX).collect();
+            front
+                .into_iter()
+                .chain(back.into_iter().rev())
+                .collect::<Vec<_>>()
+        });
+        let mut trials = self
+            .breaker
+            .lock()
+            .choose_trials(found.unwrap_or_default(), limit);
+        trials.reverse();
+        trials
+    }
+
+    /// Pulls as many ready messages as this node has capacity for, and starts their deliveries. It never waits for
+    /// messages, because it holds capacity that other queues may need. Continues if there was no batch to send.
+    async fn send_batch(
+        self: &Arc<Self>,
+        config: &Arc<WebhookConfig>,
+        changes: &mut ConfigUpdates,
+    ) -> ControlFlow<Option<Duration>> {
+        drop(self.next_permit.lock().take());
+        let Some(mut reservation) = self.reserve_batch() else {
+            return ControlFlow::Continue(());
+        };
+        let pull = Pull {
+            max: reservation.messages(),
+            bytes_max: reservation.bytes_max(),
+            wait: Some(Seconds(0)),
+            ..self.single_pull(config)
+        };
+        let batch = match self.pull(pull, changes).await {
+            Ok(batch) => batch,
+            Err(pause) => return ControlFlow::Break(pause),
+        };
+        if batch.messages.is_empty() && !batch.is_outdated {
+            self.shared.reuse_session(batch.session);
+            return ControlFlow::Continue(());
+        }
+        // An earlier delivery may have opened the breaker during the pull.
+        let is_open = self.breaker.lock().permission(Instant::now()) != Permission::All;
+        if is_open || batch.is_outdated || !self.is_current(config) {
+            return ControlFlow::Break(self.release_all(batch).await);
+        }
+        let Some(permits) =
+            reservation.split(batch.messages.iter().map(|it| it.message.body_bytes))
+        else {
+            // A message that exceeds `bytes_max` arrives alone, and has to wait for more memory.
+            // It prefers the reserved permit, because slow receivers of other queues may hold the shared memory.
+            let reserved = Arc::clone(&self.reserved).try_acquire_owned().ok();
+            let shared = reservation.into_delivery().map(DeliveryPermit::shared);
+            *self.next_permit.lock() = reserved.map(DeliveryPermit::reserved).or(shared);
+            return ControlFlow::Break(self.start_single(batch, None, config, changes).await);
+        };
+        let permits = permits
+            .into_iter()
+            .map(|(permit, memory)| (Some(DeliveryPermit::shared(permit)), memory));
+        self.start_deliveries(
+            batch.session,
+            batch.messages.into_iter().zip(permits),
+            config,
+        );
+        ControlFlow::Break(None)
+    }
+
+    /// Reserves capacity for a batch, if several messages can start and the receiver is known to work. Otherwise
+    /// messages are pulled one by one, so that the breaker opens before many of them have failed.
+    fn reserve_batch(&self) -> Option<BatchReservation> {
+        if !self.breaker.lock().is_healthy() {
+            return None;
+        }
+        let wanted = self.shared.core.look(|machine| {
+            if !machine.would_reserve(std::slice::from_ref(&self.queue)) {
+                return None;
+            }
+            let ready = machine.tube(&self.queue, machine.now())?.ready;
+            let concurrency = machine.settings(&self.queue)?.0.policy.concurrency;
+            Some(concurrency.map_or(ready, |limit| ready.min(limit.into())))
+        });
+        self.shared.capacity.try_reserve_batch(wanted??)
+    }
+
+    /// Pulls the `trial` message, or waits for any message, and starts its delivery. Returns a duration if
+    /// the caller should pause.
+    async fn send_next(
+        self: &Arc<Self>,
+        config: &Arc<WebhookConfig>,
+        trial: Option<JobId>,
+        changes: &mut ConfigUpdates,
+    ) -> Option<Duration> {
+        drop(self.next_permit.lock().take());
+        let (reserved, shared) = (
+            Arc::clone(&self.reserved),
+            Arc::clone(&self.shared.capacity.deliveries),
+        );
+        let permit = tokio::select! {
+            biased;
+            permit = reserved.acquire_owned() => permit.map(DeliveryPermit::reserved),
+            permit = shared.acquire_owned() => permit.map(DeliveryPermit::shared),
+            _ = changes.changed() => return None,
+        };
+        *self.next_permit.lock() = permit.ok();
+        let pull = Pull {
+            wait: trial.map(|_| Seconds(0)),
+            // Below level 3 a trial gets whichever message is next.
+            only: trial.filter(|_| self.shared.core.look(Machine::feature_level) >= Some(LEVEL_3)),
+            ..self.single_pull(config)
+        };
+        let batch = match self.pull(pull, changes).await {
+            Ok(batch) => batch,
+            Err(pause) => return pause,
+        };
+        if batch.messages.is_empty() {
+            return (!batch.is_outdated).then_some(trial.map_or(RETRY_DELAY, |_| LIMIT_POLL));
+        }
+        self.start_single(batch, trial, config, changes).await
+    }
+
+    /// Starts the delivery of a single message with [`Self::next_permit`], once there is memory for its body.
+    async fn start_single(
+        self: &Arc<Self>,
+        batch: Batch,
+        trial: Option<JobId>,
+        config: &Arc<WebhookConfig>,
+        changes: &mut ConfigUpdates,
+    ) -> Option<Duration> {
+        let body_bytes = batch.messages.first()?.message.body_bytes;
+        let is_reserved = self
+            .next_permit
+            .lock()
+            .as_ref()
+            .is_some_and(|it| it.is_reserved);
+        let memory = self.shared.capacity.acquire_bytes(body_bytes, is_reserved);
+        let Ok(Some(memory)) = tokio::time::timeout(MEMORY_WAIT, memory).await else {
+            // Another node may have room. Pulling again before this one has would only use up attempt numbers.
+            let pause = self.release_all(batch).await;
+            drop(self.next_permit.lock().take());
+            pause?;
+            tokio::select! {
+                _ = self.shared.capacity.acquire_bytes(body_bytes, is_reserved) => {}
+                _ = self.reserved.acquire(), if !is_reserved => {}
+                _ = changes.changed() => return None,
+            }
+            return Some(LIMIT_POLL);
+        };
+        if batch.is_outdated || !self.is_current(config) {
+            return self.release_all(batch).await;
+        }
+        let now = Instant::now();
+        if trial.is_none() && matches!(self.breaker.lock().permission(now), Permission::Trials(_)) {
+            self.breaker.lock().start_round(now);
+        }
+        let permits = [(self.next_permit.lock().take(), memory)];
+        self.start_deliveries(
+            batch.session,
+            batch.messages.into_iter().zip(permits),
+            config,
+        );
+        None
+    }
+
+    /// A pull that waits for one message.
+    fn single_pull(&self, config: &WebhookConfig) -> Pull {
+        Pull {
+            tube: self.queue.clone(),
+            max: 1,
+            bytes_max: limits::PULLED_BYTES_MAX,
+            timeout: Some(Seconds(config.timeout.0.saturating_add(SETTLE_MARGIN.0))),
+            wait: None,
+            only: None,
+            lease: false,
+            worker: Some(self.identity.clone()),
+            request: None,
+        }
+    }
+
+    /// Pulls until the configuration changes. An error carries the pause before the next attempt, if one is needed.
+    async fn pull(
+        &self,
+        pull: Pull,
+        changes: &mut ConfigUpdates,
+    ) -> Result<Batch, Option<Duration>> {
+        let session = self.shared.session().ok_or(Some(RETRY_DELAY))?;
+        let mut is_outdated = false;
+        let config_change = async {
+            let _ = changes.changed().await;
+            is_outdated = true;
+        };
+        // The pull fails if the queue has been deleted or this node is closing its sessions.
+        let (Some(session), Ok(messages)) = session.pull(pull, config_change).await else {
+            // If this session has ended, so have the idle ones.
+            self.shared.close_idle_sessions();
+            return Err((!is_outdated).then_some(RETRY_DELAY));
+        };
+        Ok(Batch {
+            session,
+            messages,
+            is_outdated,
+        })
+    }
+
+    /// Whether `config` matches the applied state. After a pull, that includes every change that was acknowledged
+    /// before the pulled messages were sent.
+    fn is_current(&self, config: &WebhookConfig) -> bool {
+        self.shared.config(&self.queue).as_ref() == Some(config)
+    }
+
+    /// Returns messages to the queue unsent. Pauses the worker unless a new configuration is ready for it.
+    async fn release_all(&self, mut batch: Batch) -> Option<Duration> {
+        let items = batch.messages.iter().map(|it| Settling {
+            job: it.message.job,
+            attempt: it.message.attempt,
+            end: release(Duration::ZERO, Order::Own),
+            response: None,
+        });
+        if !batch.messages.is_empty() {
+            self.settle(&mut batch.session, items.collect()).await;
+        }
+        (!batch.is_outdated).then_some(RETRY_DELAY)
+    }
+}
