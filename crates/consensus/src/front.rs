@@ -1,6 +1,7 @@
 use std::{
+    collections::VecDeque,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -49,6 +50,7 @@ struct Inner {
     /// One snapshot at a time; what an earlier transfer has brought before it broke.
     receiving: Arc<tokio::sync::Mutex<Earlier>>,
     no_room: NoRoom,
+    is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 impl Front {
@@ -74,6 +76,7 @@ impl Front {
             distrusted,
             applied,
             snapshot_stall,
+            is_idle: OnceLock::new(),
         }))
     }
 
@@ -84,6 +87,16 @@ impl Front {
 
     pub(crate) fn set_running(&self, running: bool) {
         self.0.running.store(running, Ordering::Release);
+    }
+
+    /// Replies to the leader report what `is_idle` returns: whether no client of this node is waiting. The leader may
+    /// then delay the news of a commit. Only the first call has an effect.
+    pub fn report_idle_with(&self, is_idle: impl Fn() -> bool + Send + Sync + 'static) {
+        self.0.is_idle.get_or_init(|| Box::new(is_idle));
+    }
+
+    fn is_idle(&self) -> bool {
+        self.0.is_idle.get().is_some_and(|is_idle| is_idle())
     }
 
     pub(crate) fn take_entries(&self, bytes: u64) {
@@ -110,7 +123,7 @@ impl Front {
         }
     }
 
-    /// Log entries, pipelined.
+    /// Log entries, pipelined. An accepted request with `omit_reply` gets no reply.
     ///
     /// # Errors
     ///
@@ -126,6 +139,9 @@ impl Front {
         let broken = Arc::new(Mutex::new(None));
         let slot = broken.clone();
         let this = self.clone();
+        // For each request that Raft has not answered yet, whether the leader needs no reply.
+        let omitted = Arc::new(Mutex::new(VecDeque::new()));
+        let pending = omitted.clone();
         let requests = requests
             .map(move |request| {
                 let request = request?;
@@ -133,6 +149,7 @@ impl Front {
                 if bytes > 0 && !this.has_room_for(bytes as u64) {
                     return Err(Status::resource_exhausted("this node is low on disk space"));
                 }
+                pending.lock().push_back(request.omit_reply);
                 append_request(request)
             })
             .scan((), move |(), request| {
@@ -144,9 +161,14 @@ impl Front {
                     }
                 })
             });
-        let replies = raft.stream_append(requests).map(|result| match result {
-            Ok(result) => Ok(append_reply(result)),
-            Err(fatal) => Err(stopped(fatal)),
+        let this = self.clone();
+        let replies = raft.stream_append(requests).filter_map(move |result| {
+            let omit_reply = omitted.lock().pop_front() == Some(true);
+            future::ready(match result {
+                Ok(Ok(_)) if omit_reply => None,
+                Ok(result) => Some(Ok(append_reply(result, this.is_idle()))),
+                Err(fatal) => Some(Err(stopped(fatal))),
+            })
         });
         let tail = stream::once(async move { broken.lock().take() })
             .filter_map(|status| future::ready(status.map(Err)));
@@ -186,7 +208,7 @@ impl Front {
             biased;
             response = &mut answered => Some(response),
             followed = followed, if carries_nothing => match followed.map_err(stopped)? {
-                true => return Ok(append_reply(Ok(previous))),
+                true => return Ok(append_reply(Ok(previous), false)),
                 false => None,
             },
         };
@@ -201,7 +223,10 @@ impl Front {
                 "conflict reported for a request without a previous entry",
             ));
         }
-        Ok(append_reply(response.into_stream_result(previous, last)))
+        Ok(append_reply(
+            response.into_stream_result(previous, last),
+            false,
+        ))
     }
 
     /// Asks for this node's vote.
@@ -314,10 +339,12 @@ fn append_request(request: pb::AppendRequest) -> Result<AppendEntriesRequest<Typ
     })
 }
 
-fn append_reply(result: StreamAppendResult<TypeConfig>) -> pb::AppendReply {
+fn append_reply(result: StreamAppendResult<TypeConfig>, is_idle: bool) -> pb::AppendReply {
     let reply = match result {
         Ok(matched) => Reply::Accepted(pb::append_reply::Accepted {
             matched: log_id_to(matched),
+            can_omit_replies: true,
+            is_idle,
         }),
         Err(StreamAppendError::Conflict(at)) => Reply::Conflict(Position::from(at).into()),
         Err(StreamAppendError::HigherVote(vote)) => Reply::HigherVote(vote_to(vote)),
@@ -381,6 +408,7 @@ mod tests {
             previous: log_id_to(Some(at(previous))),
             committed: None,
             entries: indexes.iter().copied().map(entry).collect(),
+            omit_reply: false,
         };
         assert!(append_request(request(4, &[5, 6, 7])).is_ok());
         assert!(append_request(request(4, &[])).is_ok());

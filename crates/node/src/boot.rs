@@ -134,6 +134,10 @@ where
         let core = core.clone();
         Arc::new(move || core.clock_report())
     });
+    consensus.front().report_idle_with({
+        let core = core.clone();
+        move || core.is_idle()
+    });
     let parts = CoreParts {
         consensus: consensus.clone(),
         peers: Arc::new(GrpcPeers::new(shared.peers.clone(), consensus.clone())),

@@ -106,6 +106,7 @@ impl Consensus {
             acks: acks.clone(),
             addresses: addresses.clone(),
             distrusted: distrusted.clone(),
+            configured: applied.configured.subscribe(),
         };
         // A replay that meets what this binary does not understand stands still.
         let raft = tokio::select! {

@@ -1,6 +1,7 @@
 //! The types that openraft works with. The log half of the store needs them, and nobody else.
 
 mod addresses;
+mod commit_notices;
 mod convert;
 mod entry;
 mod network;

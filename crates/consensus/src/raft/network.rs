@@ -22,7 +22,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::oneshot,
+    sync::{oneshot, watch},
     time::{Instant, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,8 +30,12 @@ use trellis_rpc::pb::{self, append_reply::Reply, snapshot_reply::Reply as Snapsh
 use trellis_types::NodeId;
 
 use super::{
-    Addresses, Contact, LogId, SnapshotTransfer, TypeConfig, VoteOf, convert, log_id_to,
-    snapshot_parts::parts, state_machine::RaftSnapshot, vote_to,
+    Addresses, Contact, LogId, SnapshotTransfer, TypeConfig, VoteOf,
+    commit_notices::{self, Follower},
+    convert, log_id_to,
+    snapshot_parts::parts,
+    state_machine::RaftSnapshot,
+    vote_to,
 };
 use crate::{
     Answered, ConsensusSettings, Member, Transport, TransportError, acks::Acks, clocks::Clocks,
@@ -49,6 +53,8 @@ pub(crate) struct Network {
     pub(crate) addresses: Addresses,
     /// The state of this node must not be given to anybody.
     pub(crate) distrusted: Arc<AtomicBool>,
+    /// See [`commit_notices::reduce`].
+    pub(crate) configured: watch::Receiver<u64>,
 }
 
 impl Network {
@@ -64,6 +70,7 @@ impl Network {
             clocks: self.clocks.clone(),
             acks: self.acks.clone(),
             distrusted: self.distrusted.clone(),
+            configured: self.configured.clone(),
         }
     }
 }
@@ -98,6 +105,7 @@ pub(crate) struct Connection {
     clocks: Arc<Clocks>,
     acks: Arc<Acks>,
     distrusted: Arc<AtomicBool>,
+    configured: watch::Receiver<u64>,
 }
 
 impl Connection {
@@ -183,8 +191,8 @@ impl Connection {
         limit: Duration,
     ) -> Rpc<StreamAppendResult<TypeConfig>> {
         let limit = limit.min(self.settings.heartbeat);
-        let sent = Sent::now(&request);
         let request = append_request(request);
+        let sent = Sent::now(&request);
         let target = self.member();
         let call = self.transport.heartbeat(&target, request);
         let reply = self.bounded(RPCTypes::AppendEntries, limit, call).await?;
@@ -215,7 +223,7 @@ impl Connection {
         }
     }
 
-    /// Many requests under way; replies in their order. Lives as long as openraft feeds it.
+    /// Many requests under way; replies in their order, except for those with `omit_reply`. Lives as long as openraft feeds it.
     async fn pipeline<'s>(
         &'s self,
         input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
@@ -227,17 +235,24 @@ impl Connection {
         let Some(first) = input.next().await else {
             return Ok(Box::pin(stream::empty()));
         };
-        let input = stream::iter([first]).chain(input);
+        let input = stream::iter([first]).chain(input).map(append_request);
+        let follower = watch::Sender::new(Follower::default());
         let owed = Arc::new(Mutex::new(VecDeque::new()));
         let sending = owed.clone();
-        let requests = input.map(move |request| {
-            sending.lock().push_back(Sent::now(&request));
-            append_request(request)
-        });
+        let requests = commit_notices::reduce(input, follower.subscribe(), self.configured.clone())
+            .inspect(move |request| {
+                if !request.omit_reply {
+                    sending.lock().push_back(Sent::now(request));
+                }
+            });
         let target = self.member();
         let call = self.transport.append(&target, requests.boxed());
         let replies = self.bounded(RPCTypes::AppendEntries, limit, call).await?;
-        let waiting = Waiting { replies, owed };
+        let waiting = Waiting {
+            replies,
+            owed,
+            follower,
+        };
         let results = stream::unfold(Some(waiting), move |waiting| async move {
             let mut waiting = waiting?;
             match waiting.next(limit).await? {
@@ -265,9 +280,9 @@ struct Sent {
 }
 
 impl Sent {
-    fn now(request: &AppendEntriesRequest<TypeConfig>) -> Self {
+    fn now(request: &pb::AppendRequest) -> Self {
         Self {
-            term: request.vote.leader_id.term,
+            term: request.vote.map_or(0, |vote| vote.term),
             at: Instant::now(),
         }
     }
@@ -277,6 +292,7 @@ impl Sent {
 struct Waiting {
     replies: futures::stream::BoxStream<'static, Answered<pb::AppendReply>>,
     owed: Arc<Mutex<VecDeque<Sent>>>,
+    follower: watch::Sender<Follower>,
 }
 
 impl Waiting {
@@ -287,6 +303,10 @@ impl Waiting {
         loop {
             match timeout(limit, self.replies.next()).await {
                 Ok(Some(Ok(reply))) => {
+                    if let Some(Reply::Accepted(accepted)) = &reply.reply {
+                        self.follower.send_if_modified(|it| it.update(accepted));
+                    }
+                    // A refusal may belong to a request that expected no reply. It ends the stream either way.
                     let sent = self.owed.lock().pop_front();
                     return Some(sent.map(|sent| (reply, sent)).ok_or_else(|| {
                         TransportError::Broken("received a reply without a matching request".into())
@@ -318,6 +338,7 @@ fn append_request(request: AppendEntriesRequest<TypeConfig>) -> pb::AppendReques
         previous: log_id_to(request.prev_log_id),
         committed: log_id_to(committed),
         entries: request.entries.iter().map(super::Entry::to_bytes).collect(),
+        omit_reply: false,
     }
 }
 

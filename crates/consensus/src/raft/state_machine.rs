@@ -15,7 +15,7 @@ use openraft::{
 };
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::{sync::watch, task::yield_now};
-use trellis_queue::{Command, Content, LeaderCommand, Machine, Outcome, Setting};
+use trellis_queue::{Change, Command, Content, Key, LeaderCommand, Machine, Outcome, Setting};
 use trellis_rpc::queue::{decode_batch, decode_leader};
 use trellis_types::{
     NodeId,
@@ -42,9 +42,18 @@ pub(crate) struct Applied {
     pub(crate) taken_in: AtomicU64,
     /// What is published at the end of a round.
     pub(crate) index: watch::Sender<u64>,
+    /// The last entry that changed queue settings, documents such as tokens, or the routing table.
+    pub(crate) configured: watch::Sender<u64>,
     /// Set when the cluster goes beyond what this binary understands. Apply stands still before that
     /// entry from then on, and the process has to end.
     pub(crate) too_new: watch::Sender<Option<TooNew>>,
+}
+
+fn is_configuration(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::Row(Key::Queue(_) | Key::Document(_) | Key::Routing)
+    )
 }
 
 /// A snapshot on its way out of or into a state store.
@@ -90,6 +99,7 @@ impl StateMachine {
                 machine: RwLock::new(loaded.machine),
                 taken_in: AtomicU64::new(index),
                 index: watch::Sender::new(index),
+                configured: watch::Sender::new(0),
                 too_new: watch::Sender::new(None),
             }),
             store,
@@ -173,6 +183,9 @@ impl StateMachine {
                         .taken_in
                         .store(position.index, Ordering::Relaxed);
                     let changes = std::mem::take(&mut outcome.changes);
+                    if changes.iter().any(is_configuration) {
+                        self.applied.configured.send_replace(position.index);
+                    }
                     self.store.record(position, None, &machine, changes)?;
                     let machine = RwLockWriteGuard::downgrade(machine);
                     listener.applied(position, at, outcome, &machine);

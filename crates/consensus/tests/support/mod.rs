@@ -113,6 +113,8 @@ pub(crate) async fn build(
     )
     .await
     .expect("a sound log and state");
+    // So that every test has followers with and without delayed commit notices.
+    consensus.front().report_idle_with(move || id % 2 == 1);
     Node {
         consensus,
         log,

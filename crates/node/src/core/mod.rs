@@ -367,6 +367,11 @@ impl Core {
         self.0.clocks.reading().into()
     }
 
+    /// Whether no client of this node is waiting for a commit.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.0.origin.lock().may_have_waiting_client()
+    }
+
     /// What another node said of its clock in an answer to hello, just now.
     pub fn learn_clock(&self, node: NodeId, clock: pb::Clock) {
         self.0.clocks.heard(node, clock.into());

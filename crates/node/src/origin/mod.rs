@@ -483,6 +483,18 @@ impl Origin {
         }
     }
 
+    /// Whether a session may be waiting for a reply. A node with many sessions is assumed to have one, because this is
+    /// checked for every log entry.
+    pub(crate) fn may_have_waiting_client(&self) -> bool {
+        const EXAMINED_MAX: usize = 64;
+        !self.outbound.batches.flight.is_empty()
+            || self.sessions.len() > EXAMINED_MAX
+            || self
+                .sessions
+                .values()
+                .any(|session| !session.slots.is_empty())
+    }
+
     fn wake(&mut self) {
         if self.idle
             && !self.outbound.batches.waiting.is_empty()

@@ -1,0 +1,205 @@
+//! Reduces the cost of append requests that only advance the commit position.
+//!
+//! openraft sends such a notice to every follower after each commit. Its reply tells the leader nothing, and a follower
+//! without waiting clients can learn of the commit from the next entry instead.
+
+use std::time::Duration;
+
+use futures::{Stream, StreamExt, stream};
+use tokio::{sync::watch, time::sleep};
+use trellis_rpc::pb::{self, append_reply::Accepted};
+
+/// How long a notice to an idle follower waits for a request that replaces it.
+const DELAY_MAX: Duration = Duration::from_millis(2);
+/// A follower counts as idle after this many consecutive idle replies. A single one may fall between two requests of a
+/// busy client.
+const IDLE_REPLIES: u32 = 16;
+
+/// What a follower has reported on one stream. The default suits a follower of an earlier release.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) struct Follower {
+    can_omit_replies: bool,
+    idle_replies: u32,
+}
+
+impl Follower {
+    /// Returns whether anything changed.
+    pub(super) fn update(&mut self, reply: &Accepted) -> bool {
+        let updated = Self {
+            can_omit_replies: reply.can_omit_replies,
+            idle_replies: match reply.is_idle {
+                true => IDLE_REPLIES.min(self.idle_replies + 1),
+                false => 0,
+            },
+        };
+        std::mem::replace(self, updated) != updated
+    }
+
+    fn is_idle(&self) -> bool {
+        self.idle_replies == IDLE_REPLIES
+    }
+}
+
+/// Delays the notices in `requests` while the follower is idle, drops those that a later request replaces, and asks for
+/// no reply to the rest. All other requests pass unchanged.
+///
+/// `configured` is the last entry that changed a setting or token. Its notice is not delayed, because a follower checks
+/// these in its local state, and the client that changed one may use another node next.
+pub(super) fn reduce(
+    requests: impl Stream<Item = pb::AppendRequest> + Send + Unpin + 'static,
+    follower: watch::Receiver<Follower>,
+    configured: watch::Receiver<u64>,
+) -> impl Stream<Item = pb::AppendRequest> + Send + 'static {
+    let notices = Notices {
+        requests: requests.fuse(),
+        follower,
+        configured,
+        committed: None,
+    };
+    stream::unfold(notices, |mut notices| async {
+        Some((notices.next().await?, notices))
+    })
+}
+
+struct Notices<S> {
+    requests: S,
+    follower: watch::Receiver<Follower>,
+    configured: watch::Receiver<u64>,
+    /// The commit position of the previous request.
+    committed: Option<pb::LogId>,
+}
+
+impl<S: Stream<Item = pb::AppendRequest> + Unpin> Notices<S> {
+    async fn next(&mut self) -> Option<pb::AppendRequest> {
+        let mut request = self.requests.next().await?;
+        let committed = self.committed;
+        let is_notice = |request: &pb::AppendRequest| {
+            request.entries.is_empty() && request.committed != committed
+        };
+        if is_notice(&request) && self.follower.borrow().is_idle() {
+            let known = committed.map_or(0, |committed| committed.index);
+            let mut delay = std::pin::pin!(sleep(DELAY_MAX));
+            while is_notice(&request) {
+                tokio::select! {
+                    biased;
+                    _ = self.follower.wait_for(|follower| !follower.is_idle()) => break,
+                    _ = self.configured.wait_for(|index| *index > known) => break,
+                    () = &mut delay => break,
+                    // It carries the same or a later commit position.
+                    next = self.requests.next() => match next {
+                        Some(next) => request = next,
+                        None => break,
+                    },
+                }
+            }
+        }
+        request.omit_reply = is_notice(&request) && self.follower.borrow().can_omit_replies;
+        self.committed = request.committed;
+        Some(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt, channel::mpsc, stream::BoxStream};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    struct Pipeline {
+        input: mpsc::UnboundedSender<pb::AppendRequest>,
+        follower: watch::Sender<Follower>,
+        configured: watch::Sender<u64>,
+        output: BoxStream<'static, pb::AppendRequest>,
+    }
+
+    impl Pipeline {
+        fn new() -> Self {
+            let ((input, requests), follower) = (mpsc::unbounded(), watch::Sender::default());
+            let configured = watch::Sender::default();
+            let output = reduce(requests, follower.subscribe(), configured.subscribe()).boxed();
+            Self {
+                input,
+                follower,
+                configured,
+                output,
+            }
+        }
+
+        fn reply(&self, times: u32, is_idle: bool) {
+            let reply = Accepted {
+                matched: None,
+                can_omit_replies: true,
+                is_idle,
+            };
+            for _ in 0..times {
+                self.follower.send_if_modified(|it| it.update(&reply));
+            }
+        }
+
+        fn send(&self, committed: u64, entries: usize) {
+            let request = pb::AppendRequest {
+                committed: Some(pb::LogId {
+                    index: committed,
+                    ..pb::LogId::default()
+                }),
+                entries: vec![bytes::Bytes::new(); entries],
+                ..pb::AppendRequest::default()
+            };
+            self.input.unbounded_send(request).expect("it is open");
+        }
+
+        /// The commit index of the request that is ready, and whether it asks for no reply.
+        fn ready(&mut self) -> Option<(u64, bool)> {
+            let request = self.output.next().now_or_never()??;
+            Some((request.committed?.index, request.omit_reply))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_notices_to_a_follower_that_supports_it_need_no_reply() {
+        let mut pipeline = Pipeline::new();
+        pipeline.send(1, 0);
+        assert_eq!(pipeline.ready(), Some((1, false)));
+        pipeline.reply(1, false);
+        for (committed, entries, omit_reply) in [(2, 0, true), (3, 1, false), (3, 0, false)] {
+            pipeline.send(committed, entries);
+            assert_eq!(pipeline.ready(), Some((committed, omit_reply)));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_notice_to_an_idle_follower_waits_until_it_is_replaced_needed_or_overdue() {
+        let mut pipeline = Pipeline::new();
+        pipeline.reply(IDLE_REPLIES - 1, true);
+        pipeline.send(1, 0);
+        assert_eq!(pipeline.ready(), Some((1, true)));
+        pipeline.reply(1, true);
+
+        pipeline.send(2, 0);
+        assert_eq!(pipeline.ready(), None);
+        pipeline.send(2, 1);
+        assert_eq!(pipeline.ready(), Some((2, false)));
+
+        let start = Instant::now();
+        pipeline.send(3, 0);
+        assert_eq!(pipeline.ready(), None);
+        tokio::time::advance(DELAY_MAX / 2).await;
+        pipeline.send(4, 0);
+        let sent = pipeline.output.next().await.and_then(|it| it.committed);
+        assert_eq!(
+            (sent.map(|it| it.index), start.elapsed()),
+            (Some(4), DELAY_MAX)
+        );
+
+        pipeline.send(5, 0);
+        assert_eq!(pipeline.ready(), None);
+        pipeline.configured.send_replace(5);
+        assert_eq!(pipeline.ready(), Some((5, true)));
+
+        pipeline.send(6, 0);
+        assert_eq!(pipeline.ready(), None);
+        pipeline.reply(1, false);
+        assert_eq!(pipeline.ready(), Some((6, true)));
+    }
+}
