@@ -120,7 +120,7 @@ impl QueueService {
             return response;
         };
         if let (Ok(queue), Ok(pulled)) = (TubeName::decode(&params), parse_response(&response)) {
-            self.release(queue, pulled).await;
+            Box::pin(self.release(queue, pulled)).await;
         }
         problem.into()
     }
@@ -174,19 +174,26 @@ impl QueueService {
         if caller.is_forwarded() || self.local.routing().is_none() {
             return call.execute().await;
         }
+        // Boxed, because the state of forwarding would otherwise be copied with every request.
+        Box::pin(self.route(&call)).await
+    }
+
+    /// Executes a request in the group that is responsible for it.
+    async fn route(&self, call: &Call<'_>) -> RawResponse {
         // An invalid name has no owner. Executing the request here reports the error.
-        match route.placement {
+        match call.route.placement {
             Placement::QueueOwner => {
+                let queue = call.params.get("queue").ok();
                 match queue.and_then(|name| TubeName::parse(name.as_bytes()).ok()) {
                     Some(queue) => call.at_owner(&queue).await,
                     None => call.execute().await,
                 }
             }
             Placement::ScheduleOwner => match ScheduleName::decode(&call.params) {
-                Ok(ScheduleName(name)) => schedules::route(&call, &name).await,
+                Ok(ScheduleName(name)) => schedules::route(call, &name).await,
                 Err(_) => call.execute().await,
             },
-            Placement::MessageOwner => match self.group_of_message(&call) {
+            Placement::MessageOwner => match self.group_of_message(call) {
                 Some(group) => call.at_group(group).await.0,
                 None => call.execute().await,
             },

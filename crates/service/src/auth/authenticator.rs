@@ -42,7 +42,8 @@ impl Authenticator {
         let Some(id) = token_id(headers).filter(|_| !caller.is_known()) else {
             return Ok(caller);
         };
-        Ok(match self.cache.entry(&self.local, id).await? {
+        // Boxed, because its large state would otherwise be part of every request's future.
+        Ok(match Box::pin(self.cache.entry(&self.local, id)).await? {
             Some(entry) => caller.with_entry(&entry, headers),
             None => caller,
         })
