@@ -75,6 +75,8 @@ pub(crate) enum Permission {
 pub(crate) struct CircuitBreaker {
     /// When the newest successful request was sent. One that was in flight when an outage began proves nothing.
     newest_success: Option<Instant>,
+    /// The time of the latest failure, and the number of successful requests that were sent after it.
+    last_failure: Option<(Instant, u64)>,
     /// The messages that have failed since the last success. Cleared when the breaker opens.
     failing: BTreeSet<JobId>,
     history: BTreeMap<JobId, History>,
@@ -119,9 +121,14 @@ impl CircuitBreaker {
         }
     }
 
-    /// Whether a delivery has succeeded, and none has failed since.
-    pub(crate) fn is_healthy(&self) -> bool {
-        self.newest_success.is_some() && self.open.is_none() && self.failing.is_empty()
+    /// How many messages may be sent at once. Batches need a first success. After a failure they grow with the
+    /// successes, so that an overloaded receiver does not get a full batch whenever one request succeeds.
+    pub(crate) fn batch_max(&self) -> u64 {
+        if self.newest_success.is_none() || self.open.is_some() {
+            return 1;
+        }
+        self.last_failure
+            .map_or(u64::MAX, |(_, successes)| successes.max(1))
     }
 
     /// Starts the next pause. It does not wait for the trial's result, because the receiver may hang.
@@ -173,6 +180,9 @@ impl CircuitBreaker {
     /// Records that the receiver works, and closes the breaker.
     pub(crate) fn record_success(&mut self, job: JobId, sent: Instant) {
         self.newest_success = self.newest_success.max(Some(sent));
+        if let Some((failed, successes)) = &mut self.last_failure {
+            *successes += u64::from(sent > *failed);
+        }
         self.history.remove(&job);
         self.failing.clear();
         self.outage = None;
@@ -199,6 +209,7 @@ impl CircuitBreaker {
             self.record_success(job, sent);
             return None;
         }
+        self.last_failure = Some((now, 0));
         let (failures, is_at_fault) = self.update_history(job, now);
         let was_open = self.open.is_some();
         if is_at_fault && kind != FailureKind::Unreachable {

@@ -7,9 +7,8 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::uri::Authority;
 use parking_lot::Mutex;
-use reqwest::{Client, Response, redirect};
+use reqwest::{Client, Request, Response, Url, redirect};
 use tokio::time::Instant;
 use trellis_tls::ClientConfig;
 
@@ -20,12 +19,14 @@ use super::url_policy::{Lookup, PolicyResolver, UrlPolicy};
 const CONNECT_TIMEOUTS_MS: [u64; 4] = [10_000, 4_500, 1_900, 900];
 /// How long an idle connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of idle connections in a receiver's small pool.
-const SMALL_POOL: usize = 8;
+/// The maximum number of idle connections in a receiver's small pool. It covers the default concurrency.
+const SMALL_POOL: usize = 10;
 /// The maximum number of idle connections in a receiver's large pool.
 const LARGE_POOL: usize = 256;
 /// The maximum number of receivers that use a large pool.
 const LARGE_POOLS_MAX: usize = 4;
+/// When an unused large pool is certain to be empty. The client checks for idle connections once per [`IDLE_TIMEOUT`].
+const LARGE_POOL_EXPIRY: Duration = IDLE_TIMEOUT.saturating_mul(2);
 
 /// The HTTP clients of a node.
 pub(super) struct Connections {
@@ -92,25 +93,50 @@ impl Connections {
         request: http::Request<Bytes>,
         timeout: Duration,
     ) -> reqwest::Result<Response> {
-        let all = match request.uri().scheme_str() {
-            Some("http") => &self.plain,
-            _ => &self.secure,
-        };
-        let fitting = all.iter().find(|it| it.connect_timeout < timeout);
-        let clients = fitting.unwrap_or(&all[0]);
-        let receiver = request.uri().authority().cloned();
+        let request = Request::try_from(request)?;
+        let (clients, receiver) = self.select(request.url(), timeout);
         let uses_large_pool = self.load.lock().start(&receiver, Instant::now());
-        let _in_flight = InFlight(&self.load, receiver);
+        let _in_flight = InFlight {
+            load: &self.load,
+            receiver,
+            uses_large_pool,
+        };
         let client = match uses_large_pool {
             true => &clients.large,
             false => &clients.small,
         };
-        client.execute(request.try_into()?).await
+        client.execute(request).await
+    }
+
+    /// How many connections for such requests can be kept.
+    pub(super) fn pool_size(&self, url: &Url, timeout: Duration) -> usize {
+        let (_, receiver) = self.select(url, timeout);
+        match self
+            .load
+            .lock()
+            .may_use_large_pool(&receiver, Instant::now())
+        {
+            true => LARGE_POOL,
+            false => SMALL_POOL,
+        }
+    }
+
+    fn select(&self, url: &Url, timeout: Duration) -> (&Clients, Receiver) {
+        let all = match url.scheme() {
+            "http" => &self.plain,
+            _ => &self.secure,
+        };
+        let fitting = all.iter().find(|it| it.connect_timeout < timeout);
+        let clients = fitting.unwrap_or(&all[0]);
+        (
+            clients,
+            (url.authority().to_owned(), clients.connect_timeout),
+        )
     }
 }
 
-/// The host and port of a URL.
-type Receiver = Option<Authority>;
+/// The host and port of a URL, and the connect timeout, because each timeout has its own pools.
+type Receiver = (String, Duration);
 
 /// Decides which pool a request uses.
 #[derive(Default)]
@@ -121,23 +147,27 @@ struct Load {
 }
 
 impl Load {
+    fn may_use_large_pool(&mut self, receiver: &Receiver, now: Instant) -> bool {
+        let pools = &mut self.large_pools;
+        pools.retain(|_, used| now - *used < LARGE_POOL_EXPIRY);
+        pools.len() < LARGE_POOLS_MAX || pools.contains_key(receiver)
+    }
+
     /// Counts a request, and returns whether it uses the large pool.
     fn start(&mut self, receiver: &Receiver, now: Instant) -> bool {
         let in_flight = self.in_flight.entry(receiver.clone()).or_default();
         *in_flight += 1;
-        if *in_flight <= SMALL_POOL {
-            return false;
+        let uses_large_pool = *in_flight > SMALL_POOL && self.may_use_large_pool(receiver, now);
+        if uses_large_pool {
+            self.large_pools.insert(receiver.clone(), now);
         }
-        let pools = &mut self.large_pools;
-        pools.retain(|_, used| now - *used < IDLE_TIMEOUT);
-        let is_available = pools.len() < LARGE_POOLS_MAX || pools.contains_key(receiver);
-        if is_available {
-            pools.insert(receiver.clone(), now);
-        }
-        is_available
+        uses_large_pool
     }
 
-    fn end(&mut self, receiver: &Receiver) {
+    fn end(&mut self, receiver: &Receiver, used_large_pool: bool, now: Instant) {
+        if used_large_pool && let Some(used) = self.large_pools.get_mut(receiver) {
+            *used = now;
+        }
         match self.in_flight.get_mut(receiver) {
             Some(in_flight @ 2..) => *in_flight -= 1,
             _ => drop(self.in_flight.remove(receiver)),
@@ -146,11 +176,16 @@ impl Load {
 }
 
 /// Counts a request until it ends or is cancelled.
-struct InFlight<'a>(&'a Mutex<Load>, Receiver);
+struct InFlight<'a> {
+    load: &'a Mutex<Load>,
+    receiver: Receiver,
+    uses_large_pool: bool,
+}
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        self.0.lock().end(&self.1);
+        let mut load = self.load.lock();
+        load.end(&self.receiver, self.uses_large_pool, Instant::now());
     }
 }
 
@@ -158,12 +193,16 @@ impl Drop for InFlight<'_> {
 mod tests {
     use super::*;
 
-    /// Sends 20 concurrent requests, and returns how many used the large pool.
+    /// Sends 12 more concurrent requests than fit the small pool, and returns how many used the large pool.
     fn burst(load: &mut Load, host: usize, now: Instant) -> usize {
-        let receiver = format!("{host}.example").parse().ok();
-        let large = (0..20).filter(|_| load.start(&receiver, now)).count();
-        (0..20).for_each(|_| load.end(&receiver));
-        large
+        let receiver = (format!("{host}.example"), Duration::ZERO);
+        let requests: Vec<_> = (0..SMALL_POOL + 12)
+            .map(|_| load.start(&receiver, now))
+            .collect();
+        for is_large in &requests {
+            load.end(&receiver, *is_large, now);
+        }
+        requests.into_iter().filter(|is_large| *is_large).count()
     }
 
     #[test]
@@ -171,10 +210,10 @@ mod tests {
         let (mut load, start) = (Load::default(), Instant::now());
         let large: Vec<_> = (0..6).map(|host| burst(&mut load, host, start)).collect();
         assert_eq!(large, [12, 12, 12, 12, 0, 0]);
-        assert_eq!(burst(&mut load, 0, start + IDLE_TIMEOUT / 2), 12);
+        assert_eq!(burst(&mut load, 0, start + LARGE_POOL_EXPIRY / 2), 12);
 
         // The connections of three receivers have expired.
-        let later = start + IDLE_TIMEOUT;
+        let later = start + LARGE_POOL_EXPIRY;
         let large: Vec<_> = (4..8).map(|host| burst(&mut load, host, later)).collect();
         assert_eq!(large, [12, 12, 12, 0]);
         assert!(load.in_flight.is_empty());

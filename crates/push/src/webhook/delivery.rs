@@ -106,6 +106,16 @@ impl Sender {
         Self { policy, route }
     }
 
+    /// How many connections to the receiver can be kept for reuse.
+    pub(crate) fn pool_size(&self, config: &WebhookConfig) -> usize {
+        match &self.route {
+            Route::Network(connections) => {
+                connections.pool_size(&config.endpoint.url, config.request_timeout())
+            }
+            Route::Custom(_) => usize::MAX,
+        }
+    }
+
     /// Makes one delivery attempt.
     pub(crate) async fn send(&self, webhook: WebhookRequest<'_>) -> (DeliveryOutcome, Option<u16>) {
         let mut status = None;

@@ -159,3 +159,22 @@ fn requests_that_finish_during_a_graceful_shutdown_are_no_evidence() {
         it.breaker.record_success(JobId(100 + second), it.at(0));
     }
 }
+
+#[test]
+fn after_a_failure_batches_grow_with_the_requests_that_succeed_since() {
+    let mut it = Fixture::new(DAY);
+    assert_eq!(it.breaker.batch_max(), 1);
+    it.breaker.record_success(JobId(1), it.at(0));
+    assert_eq!(it.breaker.batch_max(), u64::MAX);
+
+    it.counts(2, Unavailable, 5);
+    // These were in flight during the failure.
+    for job in 10..20 {
+        it.breaker.record_success(JobId(job), it.at(4));
+    }
+    assert_eq!(it.breaker.batch_max(), 1);
+    for job in 20..24 {
+        it.breaker.record_success(JobId(job), it.at(6));
+    }
+    assert_eq!(it.breaker.batch_max(), 4);
+}

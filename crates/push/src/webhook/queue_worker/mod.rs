@@ -34,6 +34,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const EXAMINED_MAX: usize = 5_000;
 /// The interval between checks whether the limits of a queue allow another trial.
 const LIMIT_POLL: Duration = Duration::from_millis(20);
+/// A node whose state is older than this pulls no batches. The leader may have suspended it, and unlike a waiting pull,
+/// a batch would still take messages that the node cannot deliver.
+const BATCH_LAG_MAX_MS: u64 = 500;
 
 type ConfigUpdates = watch::Receiver<Option<Arc<WebhookConfig>>>;
 
@@ -202,7 +205,7 @@ impl QueueWorker {
         changes: &mut ConfigUpdates,
     ) -> ControlFlow<Option<Duration>> {
         drop(self.next_permit.lock().take());
-        let Some(mut reservation) = self.reserve_batch() else {
+        let Some(mut reservation) = self.reserve_batch(config) else {
             return ControlFlow::Continue(());
         };
         let pull = Pull {
@@ -219,9 +222,10 @@ impl QueueWorker {
             self.shared.reuse_session(batch.session);
             return ControlFlow::Continue(());
         }
-        // An earlier delivery may have opened the breaker during the pull.
-        let is_open = self.breaker.lock().permission(Instant::now()) != Permission::All;
-        if is_open || batch.is_outdated || !self.is_current(config) {
+        // The receiver may have asked for a pause during the pull. Any other failure does not return the batch, which
+        // would use up attempt numbers and rate.
+        let is_paused = self.breaker.lock().is_retry_after_active(Instant::now());
+        if is_paused || batch.is_outdated || !self.is_current(config) {
             return ControlFlow::Break(self.release_all(batch).await);
         }
         let Some(permits) =
@@ -247,19 +251,23 @@ impl QueueWorker {
 
     /// Reserves capacity for a batch, if several messages can start and the receiver is known to work. Otherwise
     /// messages are pulled one by one, so that the breaker opens before many of them have failed.
-    fn reserve_batch(&self) -> Option<BatchReservation> {
-        if !self.breaker.lock().is_healthy() {
-            return None;
-        }
+    fn reserve_batch(&self, config: &WebhookConfig) -> Option<BatchReservation> {
+        let allowed = self.breaker.lock().batch_max();
+        let now = self.shared.core.cluster_time()?;
         let wanted = self.shared.core.look(|machine| {
-            if !machine.would_reserve(std::slice::from_ref(&self.queue)) {
+            let is_behind = now.ms_since(machine.now()) > BATCH_LAG_MAX_MS;
+            if is_behind || !machine.would_reserve(std::slice::from_ref(&self.queue)) {
                 return None;
             }
             let ready = machine.tube(&self.queue, machine.now())?.ready;
             let concurrency = machine.settings(&self.queue)?.0.policy.concurrency;
             Some(concurrency.map_or(ready, |limit| ready.min(limit.into())))
-        });
-        self.shared.capacity.try_reserve_batch(wanted??)
+        })??;
+        // A larger batch would open and close connections each time.
+        let pooled = self.shared.sender.pool_size(config) as u64;
+        self.shared
+            .capacity
+            .try_reserve_batch(wanted.min(allowed).min(pooled))
     }
 
     /// Pulls the `trial` message, or waits for any message, and starts its delivery. Returns a duration if
