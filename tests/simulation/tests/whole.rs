@@ -70,12 +70,22 @@ fn some_seeds_keep_all_promises() {
     // The first of them found a leader that proposed ticks as fast as it could when it had lost its
     // majority, and so would stand still in simulated time.
     let range = format!("1..{seeds}");
-    let output = whole(folder.path(), &["--seeds", &range, "--seconds", "25"]);
+    let results = folder.path().join("results.jsonl");
+    let path = results.to_str().expect("a UTF-8 path");
+    let output = whole(
+        folder.path(),
+        &["--seeds", &range, "--seconds", "25", "--results", path],
+    );
     assert!(
         output.status.success(),
         "replay: make sim SEED=<of the broken one> SECONDS=25\n{}",
         said(&output)
     );
+    let results = std::fs::read_to_string(&results).expect("the results");
+    let batched = results.lines().filter_map(|line| {
+        serde_json::from_str::<serde_json::Value>(line).ok()?["batched_webhooks"].as_u64()
+    });
+    assert!(batched.sum::<u64>() > 0, "no seed sent webhooks in a batch");
     println!("{seeds} seeds in {:.0} s", begun.elapsed().as_secs_f64());
 }
 

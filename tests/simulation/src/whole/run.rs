@@ -73,6 +73,8 @@ pub struct Outcome {
     pub nodes: usize,
     /// How often each fault, by its number, took effect.
     pub faults: BTreeMap<u32, u64>,
+    /// Webhooks that were sent together with another one.
+    pub batched_webhooks: u64,
 }
 
 impl Outcome {
@@ -169,6 +171,7 @@ pub fn play(plan: &Plan, file: &Path) -> Result<Outcome, String> {
         simulated_ms: world.now,
         nodes: world.houses.len(),
         faults: nemesis.map(|nemesis| nemesis.done).unwrap_or_default(),
+        batched_webhooks: shared.place.receivers.batched(),
     })
 }
 

@@ -144,6 +144,7 @@ fn add_result(series: &Series, file: &Path, outcome: &Outcome) -> io::Result<()>
         "unknown": coverage.map_or(0, |coverage| coverage.unknown),
         "managed": coverage.map(|coverage| coverage.managed.clone()).unwrap_or_default(),
         "faults": outcome.faults,
+        "batched_webhooks": outcome.batched_webhooks,
         "sound": outcome.is_sound(),
         "rejected": outcome.is_rejected(),
         "why": if outcome.is_sound() { String::new() } else { outcome.to_string() },

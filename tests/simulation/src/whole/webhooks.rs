@@ -1,9 +1,16 @@
 //! Connects the nodes' webhook senders to the workload's receivers, without sockets.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use trellis_push::Transport;
 use trellis_testkit::recording::managed::{Endpoint, Responder, Webhook};
 
@@ -11,22 +18,38 @@ const LATENCY: Duration = Duration::from_millis(2);
 
 /// All receivers, by the number in their URL. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Receivers(Arc<Mutex<Vec<Option<Responder>>>>);
+pub(super) struct Receivers {
+    handlers: Arc<Mutex<Vec<Option<Responder>>>>,
+    batched: Arc<AtomicU64>,
+}
 
 impl Receivers {
     pub(super) fn endpoint(&self, handler: Responder) -> Endpoint {
-        let number = self.0.lock().len();
-        self.0.lock().push(None);
+        let number = self.handlers.lock().len();
+        self.handlers.lock().push(None);
         let receivers = self.clone();
         Endpoint {
             url: format!("http://127.0.0.1/{number}"),
-            serve: Box::pin(async move { receivers.0.lock()[number] = Some(handler) }),
+            serve: Box::pin(async move { receivers.handlers.lock()[number] = Some(handler) }),
         }
     }
 
+    /// The number of requests that a node started at the same moment as its previous one to that receiver.
+    pub(super) fn batched(&self) -> u64 {
+        self.batched.load(Ordering::Relaxed)
+    }
+
+    /// The transport of one node.
     pub(super) fn transport(&self) -> Transport {
-        let receivers = self.clone();
-        Arc::new(move |request| Box::pin(receivers.clone().respond(request)))
+        let (receivers, previous) = (self.clone(), Mutex::new(None));
+        Arc::new(move |request| {
+            let start = (request.uri().clone(), Instant::now());
+            let is_batched = previous.lock().replace(start.clone()) == Some(start);
+            receivers
+                .batched
+                .fetch_add(is_batched.into(), Ordering::Relaxed);
+            Box::pin(receivers.clone().respond(request))
+        })
     }
 
     async fn respond(self, request: http::Request<Bytes>) -> http::Response<Bytes> {
@@ -45,7 +68,7 @@ impl Receivers {
             body: request.body().to_vec(),
         };
         let number = request.uri().path()[1..].parse::<usize>().ok();
-        let handler = number.and_then(|number| self.0.lock().get(number)?.clone());
+        let handler = number.and_then(|number| self.handlers.lock().get(number)?.clone());
         let (status, header) = match handler {
             Some(handler) => handler(webhook).await,
             // As a proxy reports a receiver that refuses connections.
