@@ -16,10 +16,6 @@ use crate::plan::Mix;
 use crate::servers::Site;
 use crate::{machine, table};
 
-/// A pair of runs is repeated if the hypervisor took more than this share of the CPU time.
-const STEAL_MAX: f64 = 0.005;
-const ATTEMPTS_MAX: usize = 5;
-
 /// `trellis-bench managed`
 #[derive(Debug, Args)]
 pub(crate) struct ManagedArgs {
@@ -31,6 +27,12 @@ pub(crate) struct ManagedArgs {
     /// Measure only these rows, such as `webhooks,sends`.
     #[arg(long, value_delimiter = ',', value_parser = ROWS.map(|row| row.id))]
     only: Vec<String>,
+    /// Repeat a pair of runs if the hypervisor took more than this percentage of the CPU time.
+    #[arg(long, default_value_t = 0.5)]
+    steal_max: f64,
+    /// Give up on a row after this many consecutive pairs with steal time.
+    #[arg(long, default_value_t = 5)]
+    attempts: usize,
     /// The `beanstalkd` binary.
     #[arg(long, default_value = "beanstalkd")]
     beanstalkd: PathBuf,
@@ -153,24 +155,24 @@ pub(crate) fn run(args: &ManagedArgs) -> anyhow::Result<bool> {
 }
 
 fn measure_pair(row: &Row, args: &ManagedArgs, site: &Site) -> anyhow::Result<Pair> {
-    for _ in 0..ATTEMPTS_MAX {
+    for _ in 0..args.attempts {
         let (stolen_before, total_before) = cpu_ticks()?;
         let baseline = row.baseline.1.measure(args, site)?;
         let subject = row.subject.1.measure(args, site)?;
         let (stolen, total) = cpu_ticks()?;
-        let steal = (stolen - stolen_before) / (total - total_before);
+        let steal = 100.0 * (stolen - stolen_before) / (total - total_before);
         eprintln!(
             "{}: {:.1} against {:.1}, {:.1}% steal time",
-            row.id,
-            subject.value,
-            baseline.value,
-            steal * 100.0
+            row.id, subject.value, baseline.value, steal
         );
-        if steal <= STEAL_MAX {
+        if steal <= args.steal_max {
             return Ok((subject, baseline));
         }
     }
-    bail!("{ATTEMPTS_MAX} pairs in a row had steal time; use a quieter machine")
+    bail!(
+        "{} pairs in a row had steal time; use a quieter machine, or raise --attempts or --steal-max",
+        args.attempts
+    )
 }
 
 /// The stolen and the total CPU time since boot.
