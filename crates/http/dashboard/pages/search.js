@@ -31,7 +31,7 @@ export function SearchPage({ name, cluster }) {
     <p class="pages" role="status">
       ${isRunning && html`<span>Searching…</span>`}
       ${found && html`<span>${count(found.messages.length)} found, ${several(found.examined, 'record')} scanned</span>`}
-      ${found?.without_body ? html`<span>${several(found.without_body, 'message')} not searched, because history does not have the body</span>` : ''}
+      ${found?.without_body ? html`<span>${several(found.without_body, 'message')} not searched, because the body was not kept</span>` : ''}
       ${found?.next && !isRunning && !problem && html`<button type="button" onClick=${resume}>Continue search</button>`}
     </p>`;
 }

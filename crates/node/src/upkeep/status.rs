@@ -162,7 +162,8 @@ pub(super) fn why_refused(
         let consensus = state.consensus.get();
         if consensus.is_some_and(|it| it.with_machine(trellis_queue::Machine::is_memory_full)) {
             return Some(
-                "memory: jobs and managed queues use all that the smallest member has".to_owned(),
+                "memory: jobs and managed queues have reached the capacity of the smallest member"
+                    .to_owned(),
             );
         }
         // Before the start there is no bound and no job.
