@@ -349,6 +349,24 @@ fn a_backlog_is_delivered_in_batches_over_reused_connections() {
     );
 }
 
+#[test]
+fn any_node_allows_pulls_as_soon_as_the_webhook_is_removed() {
+    let binary = trellis_binary().expect("the binary was built");
+    let cluster = Cluster::start_in(&binary, 3, OPEN).expect("a cluster");
+    done(&cluster, 0, "PUT", "/v1/queues/q", &json!({}));
+    let receiver = Receiver::start(|_| Reaction::Answer(200, ""));
+    let (path, consumer) = (
+        "/v1/queues/q/consumer",
+        json!({"kind": "url", "url": receiver.url()}),
+    );
+    for round in 0..60 {
+        let (node, other) = (round % 3, (round + 1) % 3);
+        done(&cluster, node, "PUT", path, &consumer);
+        done(&cluster, node, "DELETE", path, &Value::Null);
+        done(&cluster, other, "POST", "/v1/queues/q/pull", &json!({}));
+    }
+}
+
 /// While a receiver is left alone no message dies. Two that he can never take are the oldest, and tried first.
 #[test]
 fn after_an_outage_all_arrive_that_can_though_some_never_will() {

@@ -170,7 +170,7 @@ impl Adf {
     }
 
     async fn wait(&self, caller: &Caller, queue: &TubeName) -> Result<Option<Delivered>, Problem> {
-        check_consumer(&self.local, queue, Kind::Pull)?;
+        check_consumer(&self.local, queue, Kind::Pull).await?;
         let pull = Pull {
             tube: queue.clone(),
             max: 1,

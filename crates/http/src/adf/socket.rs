@@ -236,6 +236,7 @@ impl Connection {
             );
         }
         check_consumer(&self.adf.local, &request.queue, Kind::Pull)
+            .await
             .map_err(|why| words(&why, &request.queue))?;
         let slot = self
             .adf

@@ -10,7 +10,24 @@ use super::render::lease_id;
 use crate::local::LocalQueues;
 
 /// Refuses a worker of this kind if the queue has a consumer of another kind.
-pub fn check_consumer(local: &LocalQueues, queue: &TubeName, wanted: Kind) -> Result<(), Problem> {
+pub async fn check_consumer(
+    local: &LocalQueues,
+    queue: &TubeName,
+    wanted: Kind,
+) -> Result<(), Problem> {
+    if check_applied_consumer(local, queue, wanted).is_ok() {
+        return Ok(());
+    }
+    // The client may have just removed the consumer through another node.
+    local.catch_up().await?;
+    check_applied_consumer(local, queue, wanted)
+}
+
+fn check_applied_consumer(
+    local: &LocalQueues,
+    queue: &TubeName,
+    wanted: Kind,
+) -> Result<(), Problem> {
     let kind = local.read_local(|replica| {
         let notes = replica.machine.notes(queue);
         let consumer = notes.and_then(|notes| Notes::read(notes).consumer);
@@ -39,7 +56,7 @@ pub async fn recheck_consumer(
         .map(lease_of)
         .collect();
     if !new.is_empty()
-        && let Err(problem) = check_consumer(local, queue, Kind::Pull)
+        && let Err(problem) = check_applied_consumer(local, queue, Kind::Pull)
     {
         release(local, queue, new).await;
         return Err(problem);

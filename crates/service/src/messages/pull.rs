@@ -30,7 +30,7 @@ pub(crate) async fn pull(
         body,
         ..
     } = request;
-    check_consumer(cx.local, &queue, Kind::Pull)?;
+    check_consumer(cx.local, &queue, Kind::Pull).await?;
     let limit = limits::MESSAGES_PER_COMMAND_MAX as u32;
     let max = within("max", body.max.unwrap_or(1), 1..=limit)?;
     let timeout = body.timeout_s;

@@ -245,7 +245,7 @@ impl Session {
     /// Repeated for each batch, because the token or the queue's consumer may have changed.
     async fn check_access(&mut self, queue: &TubeName) -> Result<Caller, Problem> {
         let caller = self.auth.consumer_of(queue.as_str()).await?;
-        check_consumer(&self.local, queue, Kind::Function)?;
+        check_consumer(&self.local, queue, Kind::Function).await?;
         Ok(caller)
     }
 
