@@ -460,7 +460,14 @@ fn tokens_and_schedules_are_everywhere(cluster: &Cluster) {
     user(cluster, 4).does("PUT", "/schedules/a", cron("dead"));
     for node in [0, 3] {
         let ann = user(cluster, node);
-        let list = ann.does("GET", "/schedules", Value::Null);
+        // A list omits a group that responds slowly, as it may on a busy machine.
+        let list = wait_for("a list from both groups", || {
+            let list = ann.does("GET", "/schedules", Value::Null);
+            match list["silent_groups"][0].is_null() {
+                true => Ok(list),
+                false => Err(list),
+            }
+        });
         assert_eq!(names(&list["schedules"], "name"), ["a", "b"]);
         assert_eq!(
             ann.does("GET", "/schedules/b", Value::Null)["queue"],
