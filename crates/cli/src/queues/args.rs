@@ -315,8 +315,8 @@ fn range(text: &str) -> Result<Range, String> {
 /// Flags that filter messages.
 #[derive(Debug, Args)]
 pub struct FilterArgs {
-    /// Match only this state. Default: ready for `messages` and `jobs`; all states except in flight for `move`, `purge`
-    /// and `clear`; dead with --error or --cause.
+    /// Match only this state. Default: ready when listing; dead with --error or --cause; otherwise all states except in
+    /// flight, which cannot be moved or deleted.
     #[arg(long, value_enum)]
     pub state: Option<State>,
     /// Match only messages with this key.
