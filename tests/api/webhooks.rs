@@ -315,8 +315,10 @@ fn a_backlog_is_delivered_in_batches_over_reused_connections() {
     done(&cluster, 0, "PUT", "/v1/queues/q", &settings);
     send(&cluster, 0, "q", MESSAGES);
     // Too large for the memory that a batch reserves, if the batch is small.
-    let large = json!({"messages": vec![json!({"body": "x".repeat(120_000)}); 3]});
-    done(&cluster, 0, "POST", "/v1/queues/q/messages", &large);
+    let large = json!({"body": "x".repeat(120_000)});
+    for _ in 0..3 {
+        done(&cluster, 0, "POST", "/v1/queues/q/messages", &large);
+    }
     let commands = || -> f64 {
         let metrics = get(cluster.admin_address(0), "/metrics").expect("metrics");
         let mut lines = metrics.lines();
