@@ -1,13 +1,19 @@
 //! I12: the cluster's time never runs back, nor ahead of real time.
 
+use std::collections::BTreeSet;
+
 use trellis_types::{GroupId, JobId};
 
 use crate::{
     Coverage, Finding, Invariant, Run,
-    history::{Call, MILLI, Nanos, Reply, SECOND},
+    history::{Call, MILLI, Nanos, NodeEvent, Reply, SECOND},
     partition::Plan,
     slice,
 };
+
+/// A failover over a slow network leaves cluster time behind by the delay of its messages. After all nodes were down, it
+/// catches up with the wall clocks in one step (design 4.4). This is far less than any injected clock error.
+const COLD_START_STEP_MAX: Nanos = 2 * SECOND;
 
 /// Samples of the nodes, ages of jobs, and waits that end.
 pub(super) fn check(run: &Run, plan: &Plan, coverage: &mut Coverage) -> Vec<Finding> {
@@ -61,6 +67,24 @@ fn line(run: &Run, sample: &crate::run::Sample) -> String {
     )
 }
 
+/// Whether all nodes of the group were down at some time between `from` and `to`.
+fn was_down(run: &Run, group: GroupId, from: Nanos, to: Nanos) -> bool {
+    let mut running = BTreeSet::new();
+    let events = run.node_events.iter();
+    events
+        .filter(|(_, node, _)| run.groups.of_node(node) == Some(group))
+        .any(|(t, node, event)| match event {
+            NodeEvent::Started => {
+                running.insert(node);
+                false
+            }
+            NodeEvent::Killed => {
+                running.remove(node) && running.is_empty() && (from..to).contains(t)
+            }
+            NodeEvent::DiskFailed => false,
+        })
+}
+
 /// A job is as old as the time since its put.
 fn ages(run: &Run, plan: &Plan, coverage: &mut Coverage) -> Option<Finding> {
     let early = run.header.bounds.early_ms.saturating_mul(MILLI);
@@ -84,9 +108,13 @@ fn ages(run: &Run, plan: &Plan, coverage: &mut Coverage) -> Option<Finding> {
                 op.from
             };
             // A second comes no sooner than the log moves.
-            let log = run.standstill(&[JobId(job.facts.id).group()]);
+            let group = JobId(job.facts.id).group();
+            let log = run.standstill(&[group]);
             let until = log.put_off(put_at.saturating_add(most));
-            if least > longest || until.saturating_add(late) < op.from {
+            let is_too_old = least > longest
+                && (least - longest > COLD_START_STEP_MAX
+                    || !was_down(run, group, put.from, op.heard));
+            if is_too_old || until.saturating_add(late) < op.from {
                 let words = format!(
                     "job {} is {} s old, and yet between {:.3} s and {:.3} s have gone by since its put",
                     job.facts.id,

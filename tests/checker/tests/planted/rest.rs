@@ -121,6 +121,21 @@ fn time_runs_back_or_ahead() {
     aged(60).breaks(I12);
     aged(0).breaks(I12);
     aged(3).is_sound();
+
+    // Only a restart of all nodes at once lets time catch up, and only a little.
+    let restarted = |age, second_killed| {
+        let mut story = aged(age);
+        for (node, killed) in [("n1", 500), ("n2", second_killed)] {
+            story
+                .node(node, 0, NodeEvent::Started)
+                .node(node, killed, NodeEvent::Killed)
+                .node(node, killed + 500, NodeEvent::Started);
+        }
+        story
+    };
+    restarted(4, 600).is_sound();
+    restarted(4, 1_500).breaks(I12);
+    restarted(6, 600).breaks(I12);
 }
 
 #[test]
