@@ -85,7 +85,11 @@ fn some_seeds_keep_all_promises() {
     let batched = results.lines().filter_map(|line| {
         serde_json::from_str::<serde_json::Value>(line).ok()?["batched_webhooks"].as_u64()
     });
-    assert!(batched.sum::<u64>() > 0, "no seed sent webhooks in a batch");
+    // About one seed in three has a batch, so only CI runs enough of them to expect one.
+    assert!(
+        seeds < 12 || batched.sum::<u64>() > 0,
+        "no seed sent webhooks in a batch"
+    );
     println!("{seeds} seeds in {:.0} s", begun.elapsed().as_secs_f64());
 }
 
