@@ -175,15 +175,14 @@ impl QueueService {
             return call.execute().await;
         }
         // Boxed, because the state of forwarding would otherwise be copied with every request.
-        Box::pin(self.route(&call)).await
+        Box::pin(self.route(&call, queue.as_deref())).await
     }
 
     /// Executes a request in the group that is responsible for it.
-    async fn route(&self, call: &Call<'_>) -> RawResponse {
+    async fn route(&self, call: &Call<'_>, queue: Option<&str>) -> RawResponse {
         // An invalid name has no owner. Executing the request here reports the error.
         match call.route.placement {
             Placement::QueueOwner => {
-                let queue = call.params.get("queue").ok();
                 match queue.and_then(|name| TubeName::parse(name.as_bytes()).ok()) {
                     Some(queue) => call.at_owner(&queue).await,
                     None => call.execute().await,

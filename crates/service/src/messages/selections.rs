@@ -101,7 +101,11 @@ pub(crate) struct Selection {
     covered: Option<u64>,
     /// Keyed messages are found first and in all states at once, so that each key keeps its order across requests.
     #[serde(default)]
-    keyed: KeyedSearch,
+    keyed: Progress,
+    /// Without a `state`, delayed messages are searched before ready ones, so that one that becomes due between two
+    /// reads is still found. This is not an order of `STATES`, because earlier releases interpret the index in `search`.
+    #[serde(default)]
+    delayed: Progress,
     /// The version of the queue whose deletion this selection has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deleting: Option<u64>,
@@ -110,17 +114,31 @@ pub(crate) struct Selection {
     is_counted: bool,
 }
 
-/// The progress of the search for keyed messages.
+/// The progress of a search that precedes the search by state.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum KeyedSearch {
+enum Progress {
     At(Position),
     Finished,
 }
 
-impl Default for KeyedSearch {
+impl Default for Progress {
     fn default() -> Self {
         Self::At(Position::default())
     }
+}
+
+impl From<Option<Position>> for Progress {
+    fn from(next: Option<Position>) -> Self {
+        next.map_or(Self::Finished, Self::At)
+    }
+}
+
+/// What the next read of a selection searches.
+#[derive(Clone, Copy)]
+enum Step {
+    Keyed,
+    Delayed,
+    State,
 }
 
 /// The states searched if the selection names none. The last is searched only on request.
@@ -155,9 +173,11 @@ impl Selection {
             count: 0,
             done: 0,
             search: (0, Position::default()),
-            round: 0,
+            // A message that changes its state can escape a first pass that finds nothing else.
+            round: u64::from(state.is_none()),
             covered: None,
-            keyed: KeyedSearch::default(),
+            keyed: Progress::default(),
+            delayed: Progress::default(),
             deleting: None,
             is_counted: false,
         })
@@ -263,7 +283,8 @@ impl Selection {
     pub(crate) fn search_again(&mut self) -> bool {
         let has_changed = std::mem::take(&mut self.round) > 0;
         if has_changed {
-            self.keyed = KeyedSearch::default();
+            self.keyed = Progress::default();
+            self.delayed = Progress::default();
             self.search = (0, Position::default());
         }
         has_changed
@@ -337,13 +358,16 @@ impl Selection {
             view.queue == self.queue
                 && !(self.matches(view) && replica.machine.had_arrived(view.job, self.before()))
         };
+        // Delayed messages come first, for the same reason as in `delayed`.
+        let mut states = STATES;
+        states.swap(0, 1);
         let mut budget = EXAMINED_MAX;
-        while state < STATES.len() && budget > 0 {
+        while state < states.len() && budget > 0 {
             let bounds = (1, budget);
             match search(
                 replica,
                 &self.queue,
-                STATES[state],
+                states[state],
                 position,
                 bounds,
                 is_excluded,
@@ -383,6 +407,11 @@ impl Selection {
             self.search = (STATES.len(), Position::default());
             return Ok(None);
         };
+        let (step, state, position) = match (self.keyed, self.delayed, self.state) {
+            (Progress::At(position), ..) => (Step::Keyed, state, position),
+            (_, Progress::At(position), None) => (Step::Delayed, MessageState::Delayed, position),
+            _ => (Step::State, state, self.search.1),
+        };
         let selection = self.clone();
         let reading = local.read_linearizable(move |replica| {
             let (queue, bounds) = (&selection.queue, (limit, EXAMINED_MAX));
@@ -394,8 +423,8 @@ impl Selection {
                     && count.replace(count.get() + 1) < keep
             };
             let takes_held = in_flight || state == MessageState::InFlight;
-            let found = match selection.keyed {
-                KeyedSearch::At(position) => search_keyed(
+            let found = match step {
+                Step::Keyed => search_keyed(
                     replica,
                     queue,
                     selection.phase(),
@@ -403,8 +432,8 @@ impl Selection {
                     bounds,
                     |view| (takes_held || view.phase != Phase::InFlight) && wanted(view),
                 ),
-                KeyedSearch::Finished => {
-                    search(replica, queue, state, selection.search.1, bounds, |view| {
+                Step::Delayed | Step::State => {
+                    search(replica, queue, state, position, bounds, |view| {
                         (view.key.is_none() || view.queue != *queue) && wanted(view)
                     })
                 }
@@ -413,12 +442,16 @@ impl Selection {
         });
         // If the tube no longer exists, the search ends.
         let (found, count) = reading.await?;
-        match (self.keyed, found.as_ref().and_then(|found| found.next)) {
-            (KeyedSearch::At(_), next) => {
-                self.keyed = next.map_or(KeyedSearch::Finished, KeyedSearch::At)
+        match (step, found.as_ref().and_then(|found| found.next)) {
+            (Step::Keyed, next) => self.keyed = next.into(),
+            (Step::Delayed, next) => self.delayed = next.into(),
+            (Step::State, Some(next)) => self.search.1 = next,
+            (Step::State, None) => {
+                self.search = (self.search.0 + 1, Position::default());
+                if self.state(true) == Some(MessageState::Delayed) {
+                    self.search.0 += 1;
+                }
             }
-            (KeyedSearch::Finished, Some(next)) => self.search.1 = next,
-            (KeyedSearch::Finished, None) => self.search = (self.search.0 + 1, Position::default()),
         }
         let messages = found.map_or_else(Vec::new, |found| found.messages);
         Ok(Some((messages, count)))
@@ -436,7 +469,9 @@ mod tests {
             serde_json::from_str(&format!("{level_2}}}")).expect("a selection");
         assert_eq!(
             serde_json::to_string(&selection).expect("JSON"),
-            format!(r#"{level_2},"keyed":{{"At":"0-0-0-0-0-0"}}}}"#)
+            format!(
+                r#"{level_2},"keyed":{{"At":"0-0-0-0-0-0"}},"delayed":{{"At":"0-0-0-0-0-0"}}}}"#
+            )
         );
     }
 }

@@ -252,7 +252,7 @@ impl QueueWorker {
     /// Reserves capacity for a batch, if several messages can start and the receiver is known to work. Otherwise
     /// messages are pulled one by one, so that the breaker opens before many of them have failed.
     fn reserve_batch(&self, config: &WebhookConfig) -> Option<BatchReservation> {
-        let allowed = self.breaker.lock().batch_max();
+        let allowed = Some(self.breaker.lock().batch_max()).filter(|max| *max > 1)?;
         let now = self.shared.core.cluster_time()?;
         let wanted = self.shared.core.look(|machine| {
             let is_behind = now.ms_since(machine.now()) > BATCH_LAG_MAX_MS;
