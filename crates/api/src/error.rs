@@ -244,7 +244,11 @@ impl Problem {
 
     /// The request body exceeds the limit.
     pub fn request_too_large() -> Self {
-        let max = limits::API_REQUEST_BYTES_MAX;
+        Self::request_exceeds(limits::API_REQUEST_BYTES_MAX)
+    }
+
+    /// The request body has more than `max` bytes.
+    pub fn request_exceeds(max: usize) -> Self {
         Self::new(
             Code::TooLarge,
             format!("the request exceeds the limit of {max} bytes"),

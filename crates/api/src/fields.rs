@@ -104,8 +104,35 @@ pub fn message_id(job: JobId) -> String {
     format!("msg_{}", job.0)
 }
 
-/// Parses a message ID, with or without its `msg_` prefix.
+/// The ID of a message as SQS clients see it: a UUID of version 8, because some of them accept nothing else. It has 60
+/// bits of `cluster`, and then the job ID.
+pub fn message_uuid(cluster: u64, job: JobId) -> String {
+    format!(
+        "{:08x}-{:04x}-8{:03x}-8{:03x}-{:012x}",
+        cluster >> 32,
+        cluster >> 16 & 0xffff,
+        cluster >> 4 & 0xfff,
+        job.0 >> 48 & 0xfff,
+        job.0 & 0xffff_ffff_ffff
+    )
+}
+
+fn job_of_uuid(id: &str) -> Option<JobId> {
+    let (high, low) = id
+        .get(18..)
+        .filter(|_| id.len() == 36)?
+        .strip_prefix("-8")?
+        .split_once('-')?;
+    let is_version_8 = id.get(13..15) == Some("-8") && high.len() == 3;
+    let job = u64::from_str_radix(&[high, low].concat(), 16).ok();
+    job.filter(|_| is_version_8).map(JobId)
+}
+
+/// Parses a message ID, with or without its `msg_` prefix, or in the form of [`message_uuid`].
 pub fn parse_id(field: &str, id: &str) -> Result<JobId, Problem> {
+    if let Some(job) = job_of_uuid(id) {
+        return Ok(job);
+    }
     let number = id.strip_prefix("msg_").unwrap_or(id);
     let malformed = || {
         Problem::malformed(

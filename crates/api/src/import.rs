@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
+    attributes::SqsMetadata,
     fields::{integer, present},
     messages::DeathReason,
     send::labels,
@@ -97,6 +98,14 @@ pub struct ImportedMessage {
     )]
     #[schema(value_type = DeadLetterOrigin, required = false)]
     pub died: Option<DeadLetterOrigin>,
+    /// The metadata of a message that was sent over the SQS protocol. It counts toward the size of the bodies.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = SqsMetadata, required = false)]
+    pub sqs: Option<SqsMetadata>,
 }
 
 /// Where and why a message died.

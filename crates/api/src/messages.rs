@@ -9,7 +9,12 @@ use trellis_queue::managed::{Phase, Reason};
 use trellis_types::GroupId;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::{exit::Exit, fields::present, workers::Worker};
+use crate::{
+    attributes::{MessageAttribute, SqsMetadata},
+    exit::Exit,
+    fields::present,
+    workers::Worker,
+};
 
 /// A message. Fields that do not apply are omitted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -75,6 +80,10 @@ pub struct Message {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]
     pub labels: BTreeMap<String, String>,
+    /// The attributes of a message that was sent over the SQS protocol. Omitted whenever the body is.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(required = false)]
+    pub attributes: BTreeMap<String, MessageAttribute>,
     /// The origin of a dead letter.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Died, required = false)]
@@ -98,6 +107,12 @@ pub struct Message {
 }
 
 impl Message {
+    /// Sets the body, and the attributes in its trailer.
+    pub fn set_content(&mut self, body: &[u8], trailer: &[u8], encoding: Encoding) {
+        self.set_body(body, encoding);
+        self.attributes = SqsMetadata::from_trailer(trailer).attributes;
+    }
+
     /// Sets the body. JSON is embedded as text, so numbers of any length are preserved.
     pub fn set_body(&mut self, body: &[u8], encoding: Encoding) {
         self.body = match encoding {

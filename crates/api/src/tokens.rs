@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::fields::integer;
+use crate::fields::{integer, present};
 
 /// A permission on a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +35,17 @@ impl Access {
     }
 }
 
+/// How a token is presented.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TokenKind {
+    /// In `Authorization: Bearer`.
+    #[default]
+    Bearer,
+    /// As an access key that signs SQS requests.
+    Sqs,
+}
+
 /// A token to create.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -54,6 +65,14 @@ pub struct NewToken {
     )]
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 36_500)]
     pub days: Option<u32>,
+    /// Default: `bearer`. `sqs` requires feature level 3.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = TokenKind, required = false)]
+    pub kind: Option<TokenKind>,
 }
 
 /// A new token.
@@ -61,8 +80,12 @@ pub struct NewToken {
 pub struct MadeToken {
     /// The ID by which the token is deleted.
     pub id: String,
-    /// The value for `Authorization: Bearer`. It cannot be retrieved later.
+    /// The value for `Authorization: Bearer`, or the secret of an access key. It cannot be retrieved later.
     pub token: String,
+    /// The access key ID, if the kind is `sqs`. It cannot be retrieved later either.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub access_key_id: Option<String>,
 }
 
 /// The tokens of the cluster.
@@ -85,4 +108,8 @@ pub struct Token {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u32, required = false)]
     pub days: Option<u32>,
+    /// Omitted for a bearer token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = TokenKind, required = false)]
+    pub kind: Option<TokenKind>,
 }

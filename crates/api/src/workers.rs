@@ -40,6 +40,8 @@ pub enum Protocol {
     WebSocket,
     /// Webhooks.
     Webhook,
+    /// The SQS protocol.
+    Sqs,
     /// Not recorded, as below feature level 3.
     #[serde(other)]
     Unknown,
@@ -63,6 +65,7 @@ impl From<&WorkerInfo> for Worker {
                 trellis_queue::Protocol::Http => Protocol::Http,
                 trellis_queue::Protocol::WebSocket => Protocol::WebSocket,
                 trellis_queue::Protocol::Webhook => Protocol::Webhook,
+                trellis_queue::Protocol::Sqs => Protocol::Sqs,
             },
             address: worker.address.clone(),
             name: worker.name.clone(),

@@ -125,6 +125,7 @@ pub trait Bodies: Send + Sync {
 /// deleted meanwhile (design 10.6).
 pub struct Owed {
     bytes: u32,
+    trailer_bytes: u32,
     body: OwedBody,
 }
 
@@ -156,6 +157,7 @@ impl Owed {
     pub fn at_hand(body: Bytes) -> Self {
         Self {
             bytes: u32::try_from(body.len()).unwrap_or(u32::MAX),
+            trailer_bytes: 0,
             body: OwedBody::Ready(body),
         }
     }
@@ -164,13 +166,33 @@ impl Owed {
     pub fn kept(bytes: u32, body: impl KeptBody + 'static) -> Self {
         Self {
             bytes,
+            trailer_bytes: 0,
             body: OwedBody::Kept(Box::new(body)),
+        }
+    }
+
+    /// Omits the last `trailer_bytes` of the stored body from its length and content. 0 includes them again.
+    #[must_use]
+    pub fn without_trailer(self, trailer_bytes: u32) -> Self {
+        Self {
+            trailer_bytes,
+            ..self
         }
     }
 
     /// Its length, known without reading it.
     pub fn bytes(&self) -> u32 {
+        self.bytes.saturating_sub(self.trailer_bytes)
+    }
+
+    /// The memory that reading it takes, which includes the trailer.
+    pub fn stored_bytes(&self) -> u32 {
         self.bytes
+    }
+
+    fn trim(&self, mut stored: Bytes) -> Bytes {
+        stored.truncate(stored.len().saturating_sub(self.trailer_bytes as usize));
+        stored
     }
 
     /// The body, if it is in memory.
@@ -179,6 +201,7 @@ impl Owed {
             OwedBody::Ready(body) => Some(body.clone()),
             OwedBody::Kept(body) => body.ready(),
         }
+        .map(|stored| self.trim(stored))
     }
 
     /// Whether the body is in memory because of this.
@@ -199,6 +222,7 @@ impl Owed {
             OwedBody::Ready(body) => Ok(body.clone()),
             OwedBody::Kept(body) => body.read(),
         }
+        .map(|stored| self.trim(stored))
     }
 }
 

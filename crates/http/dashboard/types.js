@@ -69,6 +69,7 @@
  * @property {number} [lease_ends_in_ms]
  * @property {string} [key]
  * @property {Record<string, string>} [labels]
+ * @property {Record<string, {type: string, value: string}>} [attributes]
  * @property {{queue: string, reason: 'attempts' | 'rejected', at: string, failures: number}} [died]
  * @property {{node: string, connection: number}} [held_by]
  * @property {string} [held_since]
@@ -76,7 +77,7 @@
  * @property {Exit} [finished]
  */
 
-/** @typedef {{protocol: 'beanstalk' | 'http' | 'websocket' | 'webhook' | 'unknown', address: string, name?: string, token?: string}} Worker */
+/** @typedef {{protocol: 'beanstalk' | 'http' | 'websocket' | 'webhook' | 'sqs' | 'unknown', address: string, name?: string, token?: string}} Worker */
 
 /** @typedef {{id: string, queue: string, since: string, running_ms: number}} HeldMessage */
 

@@ -1,4 +1,4 @@
-//! Layer 7: the HTTP frontends. `api` serves managed queues and the dashboard, `adf` the protocol of Adf.QueueServer, and
+//! Layer 8: the HTTP frontends. `api` serves managed queues, SQS and the dashboard, `adf` the protocol of Adf.QueueServer, and
 //! `admin` probes, metrics and cluster operations.
 //!
 //! Frontends only translate; the rules are in `trellis_service`.

@@ -58,6 +58,7 @@ pub(crate) struct Connection {
     /// It exceeds the port's limit, and serves only one short request.
     pub(crate) is_reserve: bool,
     is_upgrading: Arc<AtomicBool>,
+    is_tls: Arc<AtomicBool>,
 }
 
 impl Connection {
@@ -66,8 +67,13 @@ impl Connection {
         Self {
             address: SocketAddr::from(([127, 0, 0, 1], 0)),
             is_reserve: false,
+            is_tls: Arc::default(),
             is_upgrading: Arc::default(),
         }
+    }
+
+    pub(crate) fn is_tls(&self) -> bool {
+        self.is_tls.load(Ordering::Relaxed)
     }
 
     /// Announces that the next response accepts a WebSocket.
@@ -120,6 +126,7 @@ pub(crate) async fn serve(
         let connection = Connection {
             address,
             is_reserve,
+            is_tls: socket.tls_flag(),
             is_upgrading: Arc::default(),
         };
         let stream = Stream::new(socket, Arc::clone(&connection.is_upgrading), slot);

@@ -158,6 +158,7 @@ fn before_there_is_a_node_no_token_is_called_unknown() {
         push: Arc::default(),
         hosts: Vec::new(),
         price_per_million: None,
+        sqs: Default::default(),
     };
     runtime.spawn(port.run(Arc::default(), settings));
     let token = "Authorization: Bearer trl_0123456789ab_secret\r\n";

@@ -31,6 +31,8 @@ pub struct StoredRecord {
     pub record: Record,
     /// Empty unless the record keeps a body.
     pub body: Bytes,
+    /// The metadata that was stored behind the body.
+    pub trailer: Bytes,
 }
 
 impl StoredRecord {
@@ -106,12 +108,18 @@ impl ArchiveReader {
                     false
                 })?;
             } else {
-                let (record, body) = decode(id.job, value).map_err(io::Error::other)?;
+                let (record, mut body) = decode(id.job, value).map_err(io::Error::other)?;
+                let trailer_bytes = record
+                    .exit
+                    .as_ref()
+                    .map_or(0, |exit| exit.trailer_bytes as usize);
+                let trailer = body.split_off(body.len().saturating_sub(trailer_bytes));
                 wants_more = visit(StoredRecord {
                     segment,
                     position: id.position,
                     record,
                     body,
+                    trailer,
                 });
             }
             Ok(wants_more)

@@ -51,6 +51,8 @@ fn send(body: &'static str) -> Command {
         labels: Vec::new(),
         dedup: None,
         imported: None,
+        trailer_bytes: 0,
+        in_turn: false,
     };
     Command::Send(Box::new(Send {
         tube: tube("mail"),
@@ -73,6 +75,7 @@ fn pull(wait: u32, request: Option<u64>) -> Command {
             fingerprint: 0,
         }),
         only: None,
+        runs: false,
         worker: None,
     }))
 }

@@ -1,5 +1,7 @@
 //! What is noted about a queue beside its policy, as JSON that the machine does not look into: who gets its messages.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use trellis_node::{CommandError, Core};
@@ -20,6 +22,15 @@ pub struct Notes {
     /// The queue was created for a URL schedule, and is deleted when no schedule uses it any more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub of_schedule: bool,
+    /// The settings that apply only to SQS requests. Requires feature level 3, as do the next two.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sqs: Option<Value>,
+    /// The tags that SQS clients have set.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, String>,
+    /// The queues that may make this one their dead-letter queue; `None` allows all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed_sources: Option<Vec<String>>,
     #[serde(flatten)]
     others: Map<String, Value>,
 }
@@ -99,6 +110,22 @@ impl Notes {
     /// What is noted; nothing, if that can't be understood.
     pub fn read(notes: &[u8]) -> Self {
         serde_json::from_slice(notes).unwrap_or_default()
+    }
+
+    /// The kind of the consumer. Quicker than [`Self::read`], because it allocates nothing.
+    pub fn consumer_kind(notes: &[u8]) -> Kind {
+        #[derive(Deserialize)]
+        struct OnlyKind {
+            kind: Kind,
+        }
+        #[derive(Deserialize)]
+        struct OnlyConsumer {
+            consumer: Option<OnlyKind>,
+        }
+        let parsed = serde_json::from_slice::<OnlyConsumer>(notes).ok();
+        parsed
+            .and_then(|it| it.consumer)
+            .map_or(Kind::Pull, |it| it.kind)
     }
 
     /// As it is kept. Nothing is no bytes.

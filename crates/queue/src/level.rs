@@ -1,4 +1,4 @@
-use crate::Command;
+use crate::{Command, managed::DocumentKind};
 
 /// The highest feature level that this binary understands: of rows, commands and what apply makes of
 /// them. A level belongs to a release, not to a feature: all that changes any of these before the next
@@ -20,9 +20,10 @@ impl Command {
     /// before the machine is at that level.
     pub fn level(&self) -> u32 {
         match self {
-            Self::Send(send) if send.messages.iter().any(|it| it.imported.is_some()) => LEVEL_3,
+            Self::Send(send) if send.messages.iter().any(|it| it.level() >= LEVEL_3) => LEVEL_3,
             Self::DropQueue(drop) if drop.purge.is_some() => LEVEL_3,
-            Self::Pull(pull) if pull.only.is_some() => LEVEL_3,
+            Self::Pull(pull) if pull.only.is_some() || pull.runs => LEVEL_3,
+            Self::ReplaceDocument(replace) if replace.kind == DocumentKind::Task => LEVEL_3,
             Self::SetQueue(set) if set.policy.level() >= LEVEL_3 => LEVEL_3,
             Self::Identify(_) => LEVEL_3,
             Self::Put { .. }

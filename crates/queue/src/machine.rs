@@ -67,6 +67,8 @@ pub struct Machine {
     holders: BTreeMap<JobId, Arc<WorkerInfo>>,
     /// How many reservations of a job no client was told of. Few jobs have any.
     unseen: BTreeMap<JobId, u32>,
+    /// The lengths of trailers. They are not among the attributes, because a move to a plain tube drops those.
+    trailers: BTreeMap<JobId, u32>,
     tubes: Tubes,
     names: ByName<TubeId>,
     /// The highest run ever opened of each node, so that runs never repeat.
@@ -193,6 +195,7 @@ impl Machine {
             holds: BTreeMap::new(),
             holders: BTreeMap::new(),
             unseen: BTreeMap::new(),
+            trailers: BTreeMap::new(),
             tubes: Tubes::default(),
             names: ByName::default(),
             runs: BTreeMap::new(),

@@ -148,6 +148,8 @@ pub enum Answer {
         attempt: u32,
         /// The body's length.
         body_bytes: u32,
+        /// The part of it that is not delivered.
+        trailer_bytes: u32,
     },
     /// A held job is inside its safety margin and nothing is ready.
     DeadlineSoon,

@@ -162,6 +162,8 @@ pub struct JobRow {
     pub body_bytes: u32,
     /// CRC-32C of the body.
     pub body_crc: u32,
+    /// See [`Message::trailer_bytes`](crate::managed::Message::trailer_bytes).
+    pub trailer_bytes: u32,
     /// The worker that has pulled it (level 3).
     pub worker: Option<Arc<WorkerInfo>>,
 }

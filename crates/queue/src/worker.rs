@@ -40,6 +40,8 @@ pub enum Protocol {
     WebSocket = 3,
     /// Webhooks.
     Webhook = 4,
+    /// The Amazon SQS protocol.
+    Sqs = 5,
 }
 
 /// The worker of a session that has identified itself.

@@ -140,7 +140,7 @@ fn describe(id: OperationId, body: &[u8]) -> Option<String> {
             parse_json::<ChangedSettings>(body).map(|_| &[]).ok()?
         }
         OperationId::PauseQueue => &["for_s"],
-        OperationId::CreateToken => &["name", "rights"],
+        OperationId::CreateToken => &["name", "rights", "kind"],
         OperationId::ActOnMessages => &["action", "to", "ids", "all", "in_flight"],
         OperationId::PutConsumer => &["kind", "concurrency", "outage_grace_s"],
         OperationId::PutSchedule => &["cron", "zone", "at", "queue", "paused"],

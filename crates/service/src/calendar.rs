@@ -7,13 +7,13 @@ use trellis_types::Timestamp;
 /// Formats cluster time as wall-clock time. The cluster clock is never adjusted, so its offset is added. The offset is
 /// truncated to seconds, so that a timestamp is formatted the same way each time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Calendar {
+pub struct Calendar {
     offset_ms: i128,
 }
 
 impl Calendar {
     /// `now` is the current cluster time.
-    pub(crate) fn at(now: Timestamp) -> Self {
+    pub fn at(now: Timestamp) -> Self {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH);
         let wall = wall.map_or(0, |since| i128::try_from(since.as_millis()).unwrap_or(0));
         Self::between(now, wall)
@@ -24,6 +24,11 @@ impl Calendar {
         Self {
             offset_ms: offset / 1_000 * 1_000,
         }
+    }
+
+    /// Milliseconds since 1970.
+    pub fn unix_ms(self, at: Timestamp) -> u64 {
+        u64::try_from(i128::from(at.0) + self.offset_ms).unwrap_or_default()
     }
 
     /// Formats a timestamp, such as `2027-01-04T10:00:00.12Z`.

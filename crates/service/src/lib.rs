@@ -27,24 +27,30 @@ mod worker;
 pub use audit::AuditEntry;
 pub use auth::{
     access::{AccessControl, Caller, Denied, TokenPolicy},
-    authenticator::Authenticator,
+    authenticator::{Authenticator, VERIFY_INTERVAL},
     permissions::{Permission, Permissions},
     token_file::{AccessFile, GeneratedToken},
 };
 pub use budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES};
+pub use calendar::Calendar;
 pub use error::command_problem;
 pub use idempotency::hash;
 pub use local::{LocalQueues, StateView};
 pub use messages::{
-    bulk::purge_queue,
-    leases::{LeaseGuard, check_consumer, recheck_consumer},
+    bulk::{act_on_selection, purge_queue},
+    leases::{LeaseGuard, check_consumer, recheck_consumer, settle},
+    pull::{Leased, LeasedMessage, lease},
     render::read_body,
+    selections::Selection,
 };
 pub use overload::Overload;
+pub use peer::serve_forwarded;
 pub use pipeline::QueueService;
 pub use queues::delete::delete_queue_and_messages;
+pub use queues::settings::{check_dead_letter_queue, update_queue};
 pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups};
-pub use routing::placement::check_owner;
+pub use routing::forward::{Forwarding, RequestKind};
+pub use routing::placement::{check_owner, check_same_group};
 pub use stats::health::QueueHealth;
 pub use worker::{
     auth::WorkerAuth,

@@ -69,7 +69,9 @@ pub struct StateView<'a> {
 impl StateView<'_> {
     /// A handle that keeps the body readable after the message is deleted.
     pub(crate) fn body(&self, message: &MessageView) -> Owed {
-        self.core.body(message.job, message.body_bytes)
+        self.core
+            .body(message.job, message.body_bytes)
+            .without_trailer(message.trailer_bytes)
     }
 }
 
@@ -100,7 +102,8 @@ impl LocalQueues {
         self.0.price_per_million
     }
 
-    pub(crate) fn node(&self) -> Result<&Node, Problem> {
+    /// The node, once it has started.
+    pub fn node(&self) -> Result<&Node, Problem> {
         let starting = || Problem::new(Code::NotServing, "the node is starting or quarantined");
         self.0.node.get().ok_or_else(starting)
     }
@@ -108,6 +111,11 @@ impl LocalQueues {
     /// This group and the routing table; `None` if there is only one group.
     pub(crate) fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
         self.0.node.get()?.members().routing()
+    }
+
+    /// Whether there is more than one group.
+    pub fn has_groups(&self) -> bool {
+        self.routing().is_some()
     }
 
     pub(crate) fn push(&self) -> Result<&Push, Problem> {
@@ -170,7 +178,7 @@ impl LocalQueues {
     }
 
     /// Waits until this node has applied every write acknowledged so far.
-    pub(crate) async fn catch_up(&self) -> Result<Timestamp, Problem> {
+    pub async fn catch_up(&self) -> Result<Timestamp, Problem> {
         self.node()?
             .core()
             .catch_up()
@@ -268,10 +276,7 @@ impl LocalQueues {
     }
 
     /// Reads this node's state, which may be stale. `read` must be quick.
-    pub(crate) fn read_local<R>(
-        &self,
-        read: impl FnOnce(&StateView<'_>) -> R,
-    ) -> Result<R, Problem> {
+    pub fn read_local<R>(&self, read: impl FnOnce(&StateView<'_>) -> R) -> Result<R, Problem> {
         let core = self.node()?.core();
         let clock = core.cluster_time().unwrap_or_default();
         let result = core.look(|machine| {
@@ -293,6 +298,21 @@ impl LocalQueues {
     pub fn at_level_3(&self) -> bool {
         self.read_local(|replica| replica.machine.feature_level() >= trellis_queue::LEVEL_3)
             .unwrap_or(false)
+    }
+
+    /// Refuses `feature` below level 3. Raising the level ends the possibility of a rollback, so no request does that as a
+    /// side effect.
+    pub async fn require_level_3(&self, feature: &str) -> Result<(), Problem> {
+        if !self.at_level_3() {
+            self.catch_up_shared().await?;
+            if !self.at_level_3() {
+                let detail = format!(
+                    "{feature} requires feature level 3: upgrade all nodes and run `trellis upgrade finish`"
+                );
+                return Err(Problem::new(Code::UpgradeUnfinished, detail));
+            }
+        }
+        Ok(())
     }
 
     /// See [`Core::report_incident`].
@@ -317,7 +337,7 @@ impl LocalQueues {
     }
 
     /// The size of the bodies in one pull. Several must fit a queue's share of the response budget.
-    pub(crate) fn pulled_bytes_max(&self) -> u64 {
+    pub fn pulled_bytes_max(&self) -> u64 {
         limits::PULLED_BYTES_MAX.min(self.0.capacity.share_bytes as u64 / 4)
     }
 

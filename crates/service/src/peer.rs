@@ -2,7 +2,7 @@
 
 use futures::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
-use trellis_api::{Code, Problem, RawResponse, json_response};
+use trellis_api::{Code, Problem, RawRequest, RawResponse, json_response};
 use trellis_node::{PassedAnswer, PassedCaller, PassedRequest, PeerApi, WorkerHears, WorkerSays};
 
 use crate::{
@@ -19,9 +19,9 @@ use crate::{
 impl PeerApi for QueueService {
     fn answer(&self, request: PassedRequest) -> BoxFuture<'static, PassedAnswer> {
         let service = self.clone();
-        Box::pin(async move {
-            link::encode_response(handle(&service, request).await.unwrap_or_else(Into::into))
-        })
+        Box::pin(serve_forwarded(request, |caller, raw| {
+            handle(service, caller, raw)
+        }))
     }
 
     fn work(
@@ -44,13 +44,23 @@ impl PeerApi for QueueService {
     }
 }
 
-async fn handle(service: &QueueService, request: PassedRequest) -> Result<RawResponse, Problem> {
-    let (caller, raw) = link::decode_request(request)
-        .ok_or_else(|| Problem::new(Code::Malformed, "invalid forwarded request"))?;
-    Ok(match parse_entry_path(raw.path()) {
-        Some(id) => json_response(&TokenEntry {
-            entry: find_entry(service.local(), id).await?,
-        }),
-        None => service.call_raw(&caller, &raw).await,
+/// Decodes a forwarded request, and encodes the response of `handle`.
+pub async fn serve_forwarded<F: Future<Output = RawResponse>>(
+    request: PassedRequest,
+    handle: impl FnOnce(Caller, RawRequest) -> F,
+) -> PassedAnswer {
+    link::encode_response(match link::decode_request(request) {
+        Some((caller, raw)) => handle(caller, raw).await,
+        None => Problem::new(Code::Malformed, "invalid forwarded request").into(),
     })
+}
+
+async fn handle(service: QueueService, caller: Caller, raw: RawRequest) -> RawResponse {
+    let Some(id) = parse_entry_path(raw.path()) else {
+        return service.call_raw(&caller, &raw).await;
+    };
+    match find_entry(service.local(), id).await {
+        Ok(entry) => json_response(&TokenEntry { entry }),
+        Err(problem) => problem.into(),
+    }
 }

@@ -2,6 +2,10 @@ use std::{
     future::Future,
     io,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -56,7 +60,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 
 /// An HTTP client's connection, with TLS or without. Its first use waits for the greeting, so that whoever accepts
 /// connections need not.
-pub struct ServerStream(State);
+pub struct ServerStream(State, Arc<AtomicBool>);
 
 type Greeting = dyn Future<Output = io::Result<Box<dyn Duplex>>> + Send;
 
@@ -70,15 +74,23 @@ enum State {
 impl ServerStream {
     /// One without TLS.
     pub fn plain(stream: TcpStream) -> Self {
-        Self(State::Ready(Box::new(stream)))
+        Self(State::Ready(Box::new(stream)), Arc::default())
     }
 
     /// One with `tls`; if it is not `required`, a client that begins without goes on without.
     pub fn secured(stream: TcpStream, tls: ServerTls, required: bool) -> Self {
-        Self(State::Greeting(Box::pin(async move {
-            let greeted = timeout(GREETING_MAX, greet(stream, &tls, required)).await;
+        let is_tls = Arc::<AtomicBool>::default();
+        let flag = Arc::clone(&is_tls);
+        let greeting = async move {
+            let greeted = timeout(GREETING_MAX, greet(stream, &tls, required, &flag)).await;
             greeted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-        })))
+        };
+        Self(State::Greeting(Box::pin(greeting)), is_tls)
+    }
+
+    /// Becomes true before the first byte is read, if the client uses TLS.
+    pub fn tls_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.1)
     }
 
     /// The connection as it is used, when the greeting is over.
@@ -99,8 +111,11 @@ async fn greet(
     mut stream: TcpStream,
     tls: &ServerTls,
     required: bool,
+    is_tls: &AtomicBool,
 ) -> io::Result<Box<dyn Duplex>> {
-    match begins_with_tls(&stream).await? {
+    let begins = begins_with_tls(&stream).await?;
+    is_tls.store(begins == Some(true), Ordering::Relaxed);
+    match begins {
         // Gone without a word: somebody looks whether the port is open.
         None => Err(io::ErrorKind::UnexpectedEof.into()),
         Some(false) if !required => Ok(Box::new(stream)),

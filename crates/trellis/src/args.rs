@@ -265,6 +265,9 @@ pub(crate) enum TokenCommand {
         /// Days until the token expires.
         #[arg(long, value_name = "DAYS", value_parser = days)]
         days: Option<u32>,
+        /// Create an access key for SQS clients, and print it as environment variables.
+        #[arg(long)]
+        sqs: bool,
         #[command(flatten)]
         common: CommonArgs,
     },

@@ -73,6 +73,12 @@ pub(crate) struct Config {
     /// Host names that the HTTP API accepts without a token, in addition to IP addresses and `localhost`. Prevents DNS
     /// rebinding.
     pub api_hosts: Vec<String>,
+    /// The start of SQS queue URLs, such as `https://queues.example.com`. Empty: the scheme and host of each request.
+    pub api_url: String,
+    /// The region in SQS queue ARNs. Must be the same on all nodes.
+    pub sqs_region: String,
+    /// The 12-digit account in SQS queue URLs and ARNs. Must be the same on all nodes.
+    pub sqs_account: String,
     /// Price per million queue operations for `GET /v1/usage`, such as `"0.40"`. Empty: no prices are reported.
     pub price_per_million: String,
     /// TLS on the HTTP API: `off`, `both` (TLS and plaintext) or `required`.
@@ -175,6 +181,9 @@ impl Default for Config {
             api_listen: API_LISTEN.to_owned(),
             api_auth: String::new(),
             api_hosts: Vec::new(),
+            api_url: String::new(),
+            sqs_region: trellis_sqs::SqsSettings::default().region,
+            sqs_account: trellis_sqs::SqsSettings::default().account,
             price_per_million: String::new(),
             api_tls: "off".to_owned(),
             api_tls_dir: PathBuf::new(),

@@ -243,6 +243,10 @@ impl Local {
                             "dashboard: http://127.0.0.1:{}/",
                             self.nodes[0].ports.api
                         ));
+                        self.say(&format!(
+                            "SQS endpoint: http://127.0.0.1:{} (any keys)",
+                            self.nodes[0].ports.api
+                        ));
                         let clients: Vec<String> = self
                             .nodes
                             .iter()

@@ -118,6 +118,11 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
                 .flat_map(|api| api.hosts.clone())
                 .collect(),
             price_per_million: settings.api.as_ref().and_then(|api| api.price_per_million),
+            sqs: settings
+                .api
+                .as_ref()
+                .map(|api| api.sqs.clone())
+                .unwrap_or_default(),
         },
     });
     let adf = adf.zip(settings.adf.clone()).map(|(port, adf)| Adf {
@@ -128,6 +133,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
             push: Arc::default(),
             hosts: adf.hosts,
             price_per_million: None,
+            sqs: Default::default(),
         },
         pulls: adf.pulls,
     });

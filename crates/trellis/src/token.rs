@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::json;
-use trellis_api::tokens::NewToken;
+use trellis_api::tokens::{NewToken, TokenKind};
 use trellis_cli::{output::print, tokens};
 use trellis_service::{AccessFile, GeneratedToken};
 
@@ -22,17 +22,23 @@ pub(crate) fn run(what: TokenCommand) -> Result<(), Failure> {
         TokenCommand::Create {
             name,
             rights,
-            file: Some(file),
+            file,
             days,
+            sqs,
             common,
-        } => create(&name, &rights, days, &file, common.json),
-        TokenCommand::Create {
-            name,
-            rights,
-            file: None,
-            days,
-            common,
-        } => tokens::create(NewToken { name, rights, days }, &common),
+        } => {
+            let kind = sqs.then_some(TokenKind::Sqs);
+            let token = NewToken {
+                name,
+                rights,
+                days,
+                kind,
+            };
+            match file {
+                Some(file) => create(&token, &file, common.json),
+                None => tokens::create(token, &common),
+            }
+        }
         TokenCommand::List { file, common } => tokens::list(file.as_deref(), &common),
         TokenCommand::Revoke {
             token,
@@ -42,31 +48,33 @@ pub(crate) fn run(what: TokenCommand) -> Result<(), Failure> {
     }
 }
 
-fn create(
-    name: &str,
-    rights: &[String],
-    days: Option<u32>,
-    file: &Path,
-    as_json: bool,
-) -> Result<(), Failure> {
-    let token =
-        GeneratedToken::new(name, rights, days).map_err(|why| Failure::new(Exit::Usage, why))?;
+fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
+    let token = GeneratedToken::of_kind(
+        new.kind.unwrap_or_default(),
+        &new.name,
+        &new.rights,
+        new.days,
+    )
+    .map_err(|why| Failure::new(Exit::Usage, why))?;
+    let text = tokens::credentials_text(token.access_key_id.as_deref(), &token.secret);
+    let mut fields = json!({ "token": token.secret });
+    if let Some(id) = &token.access_key_id {
+        fields["access_key_id"] = id.as_str().into();
+    }
     if file == Path::new("-") {
         AccessFile::check(&token.entry)
             .map_err(|why| Failure::new(Exit::Usage, format!("the token's entry{why}")))?;
+        fields["entry"] = token.entry.as_str().into();
         print(&match as_json {
-            true => format!(
-                "{}\n",
-                json!({ "token": token.secret, "entry": token.entry })
-            ),
-            false => format!("{}\n{}", token.secret, token.entry),
+            true => format!("{fields}\n"),
+            false => text + &token.entry,
         });
         return Ok(());
     }
     append(file, &token.entry)?;
     print(&match as_json {
-        true => format!("{}\n", json!({ "token": token.secret })),
-        false => format!("{}\n", token.secret),
+        true => format!("{fields}\n"),
+        false => text,
     });
     // Beside the token, so that `TOKEN=$(trellis token create …)` holds nothing else.
     eprintln!(

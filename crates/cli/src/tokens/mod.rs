@@ -8,7 +8,7 @@ use serde_json::json;
 use trellis_api::{
     Operation as _,
     routes::{CreateToken, DeleteToken, ListTokens},
-    tokens::NewToken,
+    tokens::{NewToken, TokenKind},
 };
 
 use crate::{
@@ -20,11 +20,27 @@ use file::TokenFile;
 
 /// Creates a token that the cluster stores.
 pub fn create(token: NewToken, common: &CommonArgs) -> Result<(), Failure> {
+    let advice = match token.kind {
+        Some(TokenKind::Sqs) => {
+            "the cluster stores this access key, which is valid only for SQS requests"
+        }
+        _ => {
+            "the cluster stores this token, which is valid for the HTTP API; the admin port needs one from --file"
+        }
+    };
     let response = common.connect()?.call(&CreateToken::request((), token))?;
-    notice(
-        "the cluster stores this token, which is valid for the HTTP API; the admin port needs one from --file",
-    );
-    common.print(&response, |created| format!("{}\n", created.token))
+    notice(advice);
+    common.print(&response, |created| {
+        credentials_text(created.access_key_id.as_deref(), &created.token)
+    })
+}
+
+/// A bearer token, or an access key as the environment variables that AWS clients read.
+pub fn credentials_text(access_key_id: Option<&str>, secret: &str) -> String {
+    match access_key_id {
+        Some(id) => format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}\n"),
+        None => format!("{secret}\n"),
+    }
 }
 
 /// Lists the tokens in an access file, or else those that the cluster stores.

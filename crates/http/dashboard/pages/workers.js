@@ -10,7 +10,7 @@ import { workerName } from './worker.js';
 
 const MESSAGES_SHOWN = 3;
 
-const PROTOCOLS = { beanstalk: 'beanstalkd', http: 'HTTP', websocket: 'WebSocket', webhook: 'webhook', unknown: DASH };
+const PROTOCOLS = { beanstalk: 'beanstalkd', http: 'HTTP', websocket: 'WebSocket', webhook: 'webhook', sqs: 'SQS', unknown: DASH };
 
 /** @param {{queue?: string}} props */
 export function WorkersPage({ queue }) {

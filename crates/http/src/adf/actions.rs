@@ -59,6 +59,8 @@ pub(super) async fn push(
             labels: Vec::new(),
             dedup: None,
             imported: None,
+            trailer_bytes: 0,
+            in_turn: false,
         }
     });
     let send = Send {
@@ -125,7 +127,7 @@ pub(super) async fn manage(local: &LocalQueues, caller: &Caller, request: &Reque
         Action::Count => count(local, queue).await.map(Done::Counted),
         Action::Clear => {
             let entry = audit("clear");
-            let purged = purge_queue(local, queue).await;
+            let purged = purge_queue(local, queue, false).await;
             entry.finish_with(purged.as_ref().map(|count| Some(*count)));
             purged.map(Done::Counted)
         }

@@ -180,6 +180,7 @@ impl Adf {
             lease: true,
             request: None,
             only: None,
+            runs: false,
             worker: Some(caller.as_worker(Protocol::Http)),
         };
         let mut answer = self.local.execute(pull.clone()).await;

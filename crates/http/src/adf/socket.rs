@@ -523,6 +523,7 @@ fn command(caller: &Caller, queue: &TubeName) -> managed::Pull {
         lease: false,
         request: None,
         only: None,
+        runs: false,
         worker: Some(caller.as_worker(trellis_queue::Protocol::WebSocket)),
     }
 }

@@ -41,6 +41,11 @@ pub(crate) async fn metrics(State(view): State<View>) -> Response {
         "HTTP requests refused for lack of capacity",
         refusals,
     );
+    gathered.register(
+        "sqs_requests",
+        "SQS requests by action and error code",
+        trellis_sqs::request_counts(),
+    );
     // Several registries share one end marker.
     let written = view
         .registry

@@ -63,6 +63,23 @@ impl Admission {
         }
     }
 
+    /// Applies the rules that depend on the connection and on the absence of a token.
+    pub(super) fn check_caller(
+        &self,
+        caller: Caller,
+        client: &Connection,
+        headers: &HeaderMap,
+    ) -> Result<Caller, Problem> {
+        // A caller that needs a token gets 401 from its route instead, on which the dashboard asks for one.
+        if caller.is_known() && !caller.has_token() {
+            self.check_browser(headers)?;
+        }
+        Ok(match client.is_reserve {
+            true => caller.without_waiting(),
+            false => caller,
+        })
+    }
+
     /// Without a token, the network is the only protection. Refuses cross-site requests and DNS rebinding, which would let
     /// a web page use its visitor's network access.
     fn check_browser(&self, headers: &HeaderMap) -> Result<(), Problem> {
@@ -87,11 +104,22 @@ impl Admission {
         headers: &HeaderMap,
         body: Body,
     ) -> Result<Bytes, Problem> {
-        let max = limits::API_REQUEST_BYTES_MAX;
+        self.read_body_up_to(limits::API_REQUEST_BYTES_MAX, caller, headers, body)
+            .await
+    }
+
+    /// As [`Self::read_body`], with another size limit.
+    pub(super) async fn read_body_up_to(
+        &self,
+        max: usize,
+        caller: &Caller,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<Bytes, Problem> {
         let length = headers.get(header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
         if length > Some(max) {
-            return Err(Problem::request_too_large());
+            return Err(Problem::request_exceeds(max));
         }
         let (mut chunks, mut read, mut permit) =
             (body.into_data_stream(), Vec::new(), None::<Permit>);
@@ -108,7 +136,7 @@ impl Admission {
             })?;
             let size = read.len() + chunk.len();
             if size > max {
-                return Err(Problem::request_too_large());
+                return Err(Problem::request_exceeds(max));
             }
             // Reserved only now, so that a client that announces a body and sends none holds nothing.
             if size > UNBUDGETED_BYTES && permit.is_none() {
@@ -173,13 +201,7 @@ pub(crate) async fn admit(
         .authenticator
         .authenticate(client.address, headers)
         .await;
-    // A caller that needs a token gets 401 from its route instead, on which the dashboard asks for one.
-    let caller = caller.and_then(|caller| match caller.is_known() && !caller.has_token() {
-        true => admission.check_browser(headers).map(|()| caller),
-        false => Ok(caller),
-    });
-    let caller = match caller {
-        Ok(caller) if client.is_reserve => caller.without_waiting(),
+    let caller = match caller.and_then(|caller| admission.check_caller(caller, &client, headers)) {
         Ok(caller) => caller,
         Err(problem) => return refuse_unread(problem, headers),
     };
@@ -193,7 +215,11 @@ pub(crate) fn refuse(problem: Problem) -> Response {
 
 /// Refuses a request whose body has not been read. The connection cannot be reused then, and the client must know.
 pub(crate) fn refuse_unread(problem: Problem, request: &HeaderMap) -> Response {
-    let mut response = refuse(problem);
+    close_if_unread(refuse(problem), request)
+}
+
+/// See [`refuse_unread`].
+pub(super) fn close_if_unread(mut response: Response, request: &HeaderMap) -> Response {
     let has_length = request
         .get(header::CONTENT_LENGTH)
         .is_some_and(|length| length != "0");

@@ -5,5 +5,6 @@ pub(crate) mod port;
 mod read_budget;
 mod router;
 pub(crate) mod settings;
+mod sqs;
 pub(crate) mod streams;
 mod worker;

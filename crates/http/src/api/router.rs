@@ -7,9 +7,9 @@ use axum::{
     body::Body,
     extract::{ConnectInfo, Request, State},
     http::{HeaderMap, Uri, header},
-    middleware,
+    middleware::{self, Next},
     response::Response,
-    routing::{MethodFilter, get, on},
+    routing::{MethodFilter, get, on, post},
 };
 use trellis_api::{
     Code, Problem, RawRequest,
@@ -17,12 +17,13 @@ use trellis_api::{
 };
 use trellis_node::Node;
 use trellis_service::{Authenticator, Caller, QueueService, WorkerAuth};
+use trellis_sqs::Frontend;
 
 use super::{
     admission::{Admission, admit, refuse, refuse_unread},
     read_budget::is_read,
     settings::ApiSettings,
-    worker,
+    sqs, worker,
 };
 use crate::{dashboard, listener::Connection, websocket::Upgrade};
 
@@ -35,6 +36,11 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
     let push = Arc::clone(&settings.push);
     let service = QueueService::new(node, push, settings.price_per_million, settings.capacity);
     let authenticator = Authenticator::new(service.local().clone(), settings.access.clone());
+    let frontend = Arc::new(Frontend::new(
+        service.local().clone(),
+        authenticator.clone(),
+        settings.sqs.clone(),
+    ));
     let admission = Admission::new(authenticator, &settings);
     let mut router = Router::new();
     for (id, route) in ROUTES {
@@ -59,12 +65,46 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
                 ERRORS,
             )),
         )
+        .route("/", post(unknown_method))
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
-        .layer(middleware::from_fn_with_state(admission.clone(), admit))
-        .with_state((service, admission))
+        .layer(middleware::from_fn_with_state(
+            (admission.clone(), frontend.clone()),
+            admit_or_serve_sqs,
+        ))
+        .with_state((service, admission.clone()))
         // The dashboard's files contain no secrets, and other sites may link to them.
-        .merge(dashboard::routes())
+        .merge(dashboard::routes().layer(middleware::from_fn_with_state(
+            (admission, frontend),
+            serve_sqs_first,
+        )))
+}
+
+type Sqs = State<(Admission, Arc<Frontend>)>;
+
+/// SQS requests have their own authentication, and paths that no route of the API matches.
+async fn admit_or_serve_sqs(
+    State((admission, frontend)): Sqs,
+    client: ConnectInfo<Connection>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match sqs::is_request(&request) {
+        true => Box::pin(sqs::serve(&admission, &frontend, request)).await,
+        false => admit(State(admission), client, request, next).await,
+    }
+}
+
+/// SQS shares the path `/` with the dashboard.
+async fn serve_sqs_first(
+    State((admission, frontend)): Sqs,
+    request: Request,
+    next: Next,
+) -> Response {
+    match sqs::is_request(&request) {
+        true => sqs::serve(&admission, &frontend, request).await,
+        false => next.run(request).await,
+    }
 }
 
 async fn unknown_path(uri: Uri, headers: HeaderMap) -> Response {

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use trellis_push::Push;
 use trellis_service::{AccessControl, Capacity};
+use trellis_sqs::SqsSettings;
 
 /// The settings of the API port.
 #[derive(Clone, Debug)]
@@ -18,4 +19,6 @@ pub struct ApiSettings {
     pub hosts: Vec<String>,
     /// The price of a million operations.
     pub price_per_million: Option<f64>,
+    /// How queues are named to SQS clients.
+    pub sqs: SqsSettings,
 }

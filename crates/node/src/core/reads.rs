@@ -244,7 +244,9 @@ fn look(machine: &Machine, now: Timestamp, read: &Read, bodies: &dyn Bodies) -> 
     let found = |job: Option<JobId>| match job.and_then(|job| machine.job(job, now)) {
         Some(view) => Answer::Found {
             job: view.id,
-            body: bodies.owe(view.id, view.body_bytes),
+            body: bodies
+                .owe(view.id, view.body_bytes)
+                .without_trailer(machine.trailer_bytes(view.id)),
         },
         None => Answer::NotFound,
     };

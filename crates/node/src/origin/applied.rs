@@ -256,10 +256,15 @@ fn answer_of(word: &Word, heard: &Heard<'_>) -> Answer {
     match word {
         Word::Inserted(job) => Answer::Inserted(*job),
         Word::Reserved {
-            job, body_bytes, ..
+            job,
+            body_bytes,
+            trailer_bytes,
+            ..
         } => Answer::Reserved {
             job: *job,
-            body: bodies.owe(*job, *body_bytes),
+            body: bodies
+                .owe(*job, *body_bytes)
+                .without_trailer(*trailer_bytes),
         },
         Word::DeadlineSoon => Answer::DeadlineSoon,
         Word::TimedOut => Answer::TimedOut,
@@ -278,9 +283,12 @@ fn answer_of(word: &Word, heard: &Heard<'_>) -> Answer {
                 pulled
                     .iter()
                     .filter_map(|pulled| {
+                        let message = Box::new(heard.machine.message(pulled.job)?);
                         Some(Delivered {
-                            message: Box::new(heard.machine.message(pulled.job)?),
-                            body: bodies.owe(pulled.job, pulled.body_bytes),
+                            body: bodies
+                                .owe(pulled.job, pulled.body_bytes)
+                                .without_trailer(message.trailer_bytes),
+                            message,
                             replayed: pulled.replayed,
                         })
                     })

@@ -217,6 +217,8 @@ impl Schedule {
             labels: Vec::new(),
             dedup: None,
             imported: None,
+            trailer_bytes: 0,
+            in_turn: false,
         };
         Some(Send {
             tube: TubeName::parse(self.queue.as_bytes()).ok()?,

@@ -37,6 +37,10 @@ impl Machine {
                 self.unseen == sound.unseen,
             ),
             (
+                "the trailers differ from those of the jobs",
+                self.trailers == sound.trailers,
+            ),
+            (
                 "the indexes of a tube differ from its jobs",
                 self.tubes == sound.tubes,
             ),

@@ -112,6 +112,7 @@ fn fingerprint(row: &Row) -> u64 {
                 hash.word(u64::from(row.unseen));
             }
             hash.worker(row.worker.as_deref());
+            hash.added(8, row.trailer_bytes.into());
             hash.end()
         }
         Row::Origin(row) => {

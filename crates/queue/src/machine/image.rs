@@ -83,6 +83,7 @@ impl Machine {
     fn job_row(&self, job: &Job) -> Row {
         let unseen = self.unseen.get(&job.id).copied().unwrap_or_default();
         Row::Job(JobRow {
+            trailer_bytes: self.trailer_bytes(job.id),
             worker: self.holders.get(&job.id).cloned(),
             ..job.row(self.state_of(job), unseen)
         })
@@ -178,6 +179,12 @@ impl Loading {
                 row.id
             )
         })?;
+        if row.trailer_bytes > 0 {
+            ensure(row.trailer_bytes <= row.body_bytes, || {
+                format!("the trailer of job {} is longer than its body", row.id)
+            })?;
+            self.machine.trailers.insert(row.id, row.trailer_bytes);
+        }
         if row.unseen > 0 {
             self.machine.unseen.insert(row.id, row.unseen);
         }

@@ -81,6 +81,7 @@ impl Job {
             kicks: self.kicks,
             body_bytes: self.body_bytes,
             body_crc: self.body_crc,
+            trailer_bytes: 0,
             worker: None,
         }
     }

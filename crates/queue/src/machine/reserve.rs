@@ -73,6 +73,7 @@ impl Machine {
             job: id,
             attempt: self.hold_for(id, holder, ttr)?,
             body_bytes,
+            trailer_bytes: self.trailer_bytes(id),
         })
     }
 

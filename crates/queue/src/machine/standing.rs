@@ -95,6 +95,7 @@ impl Machine {
             self.forget_holder(id);
         }
         self.unseen.remove(&id);
+        self.forget_trailer(id);
         self.counts.job_bytes = self.counts.job_bytes.saturating_sub(bytes);
         self.reap_tube(tube);
     }

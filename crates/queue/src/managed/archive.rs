@@ -80,8 +80,10 @@ pub struct Exit {
     pub key: Option<String>,
     /// Its labels.
     pub labels: Vec<(String, String)>,
-    /// The length of its body.
+    /// The length of its stored body, including the trailer.
     pub body_bytes: u32,
+    /// See [`Message::trailer_bytes`](super::Message::trailer_bytes).
+    pub trailer_bytes: u32,
     /// Whether the body is stored with the record.
     pub keeps_body: bool,
 }

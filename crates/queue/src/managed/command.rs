@@ -70,6 +70,24 @@ pub struct Message {
     pub dedup: Option<Dedup>,
     /// The state that it had in a backup (level 3).
     pub imported: Option<Box<Imported>>,
+    /// The length of the metadata at the end of `body`. It is stored with the body, but is not delivered as part of it
+    /// (level 3).
+    pub trailer_bytes: u32,
+    /// Delays it until the delayed messages of its key are due, so that it cannot overtake them (level 3).
+    pub in_turn: bool,
+}
+
+impl Message {
+    /// The feature level that it requires.
+    pub fn level(&self) -> u32 {
+        let has_full_window = self
+            .dedup
+            .is_some_and(|it| it.mode == DedupMode::FullWindow);
+        match self.imported.is_some() || self.trailer_bytes > 0 || self.in_turn || has_full_window {
+            true => crate::LEVEL_3,
+            false => 2,
+        }
+    }
 }
 
 /// The state of a message that is imported from a backup.
@@ -122,7 +140,7 @@ pub struct Dedup {
     pub hash: [u64; 2],
     /// How long that is remembered.
     pub mode: DedupMode,
-    /// The same in milliseconds, for [`DedupMode::Window`].
+    /// The same in milliseconds, for [`DedupMode::Window`] and [`DedupMode::FullWindow`].
     pub window_ms: u64,
 }
 
@@ -136,6 +154,8 @@ pub enum DedupMode {
     UntilStarted,
     /// Until it is done.
     UntilDone,
+    /// For a time, even if it dies or is moved, unless an operator deletes it (level 3).
+    FullWindow,
 }
 
 /// By which a repeated request is known.
@@ -169,6 +189,8 @@ pub struct Pull {
     pub request: Option<Request>,
     /// Takes this message out of turn, if the queue's limits and its key allow it, and never waits (level 3).
     pub only: Option<JobId>,
+    /// Takes consecutive messages of an ordered key together (level 3).
+    pub runs: bool,
     /// Who pulls. Ignored below level 3.
     pub worker: Option<Arc<WorkerInfo>>,
 }

@@ -271,6 +271,8 @@ pub struct Attributes {
     pub arrival: Option<Arrival>,
     /// That it died, and where.
     pub death: Option<Death>,
+    /// When the first delivery that failed began; 0 if none has (level 3).
+    pub first_delivered: Timestamp,
 }
 
 /// When a message came from another queue or first became due: the start of its retention period.
@@ -397,6 +399,8 @@ pub enum DocumentKind {
     Setting,
     /// What somebody pulled who has no connection that would know of it.
     Pull,
+    /// The move tasks of a queue (level 3).
+    Task,
 }
 
 /// How a pull waits: what a [`WaitRow`](crate::WaitRow) has beside the names of tubes.
@@ -410,6 +414,8 @@ pub struct PullTerms {
     pub timeout: Option<Seconds>,
     /// Whether they are leased.
     pub lease: bool,
+    /// See [`Pull::runs`](super::Pull::runs).
+    pub runs: bool,
     /// The memo of the request.
     pub memo: Option<[u64; 2]>,
     /// Of the request's content; 0 without a memo.

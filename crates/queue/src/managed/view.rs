@@ -125,8 +125,12 @@ pub struct MessageView {
     pub labels: Vec<(String, String)>,
     /// That it died, and where.
     pub death: Option<Death>,
-    /// Length of its body.
+    /// Length of its stored body, including the trailer.
     pub body_bytes: u32,
+    /// See [`Message::trailer_bytes`](super::Message::trailer_bytes).
+    pub trailer_bytes: u32,
+    /// When the first delivery that failed began, if that is known.
+    pub first_delivered: Option<Timestamp>,
 }
 
 impl MessageView {

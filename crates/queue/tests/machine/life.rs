@@ -50,6 +50,7 @@ fn a_body_goes_out_with_its_put() {
         job: JobId(1),
         attempt: 1,
         body_bytes: 0,
+        trailer_bytes: 0,
     };
     assert_eq!(story.poll(ann, &["mail"]), empty);
     assert_eq!(story.job(JobId(2)).body_bytes, 3);
@@ -183,6 +184,7 @@ fn a_held_job_is_nobody_elses() {
         job: letter,
         attempt: 1,
         body_bytes: 4,
+        trailer_bytes: 0,
     };
     assert_eq!(story.at(0).poll(ann, &["mail"]), first);
     assert_eq!(story.poll(bob, &["mail"]), Answer::TimedOut);
@@ -195,6 +197,7 @@ fn a_held_job_is_nobody_elses() {
         job: letter,
         attempt: 2,
         body_bytes: 4,
+        trailer_bytes: 0,
     };
     assert_eq!(story.at_ms(10_001).poll(bob, &["mail"]), second);
     assert_eq!(
@@ -303,6 +306,7 @@ fn reserve_job_takes_ready_delayed_and_buried_jobs_of_any_tube() {
             job,
             attempt,
             body_bytes: 4,
+            trailer_bytes: 0,
         };
         assert_eq!(story.reserves_job(bob, job), reserved);
         assert_eq!(story.job(job).holder, Some(bob));

@@ -273,6 +273,7 @@ impl Naive {
             job: id,
             attempt: job.reserves,
             body_bytes: job.body_bytes,
+            trailer_bytes: 0,
         }
     }
 

@@ -88,7 +88,8 @@ fn when_an_origin_ends_its_holds_return_to_the_others() {
                 answer: Answer::Reserved {
                     job: first,
                     attempt: 2,
-                    body_bytes: 4
+                    body_bytes: 4,
+                    trailer_bytes: 0
                 },
             },
             Event::Ended(far),

@@ -29,6 +29,7 @@ fn a_put_goes_straight_to_a_waiting_worker() {
         job: letter,
         attempt: 1,
         body_bytes: 4,
+        trailer_bytes: 0,
     };
     assert_eq!(
         story.last.events,

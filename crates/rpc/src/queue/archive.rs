@@ -189,6 +189,7 @@ fn encode_exit(exit: &Exit) -> pb::archive_record::Exit {
         key: exit.key.clone(),
         labels: labels(&exit.labels),
         body_bytes: exit.body_bytes,
+        trailer_bytes: exit.trailer_bytes,
         keeps_body: exit.keeps_body,
     }
 }
@@ -210,6 +211,7 @@ fn decode_exit(exit: pb::archive_record::Exit) -> Option<Exit> {
         key: exit.key,
         labels: pairs(exit.labels),
         body_bytes: exit.body_bytes,
+        trailer_bytes: exit.trailer_bytes,
         keeps_body: exit.keeps_body,
     })
 }

@@ -211,6 +211,7 @@ fn job(row: &JobRow) -> pb::JobRow {
         kicks: row.kicks,
         body_bytes: row.body_bytes,
         body_crc: row.body_crc,
+        trailer_bytes: row.trailer_bytes,
         unseen: row.unseen,
         worker: row.worker.as_deref().map(worker::encode),
     }
@@ -249,6 +250,7 @@ fn decode_job(row: pb::JobRow) -> Result<JobRow, BadRow> {
         kicks: row.kicks,
         body_bytes: row.body_bytes,
         body_crc: row.body_crc,
+        trailer_bytes: row.trailer_bytes,
         unseen: row.unseen,
         worker: row.worker.and_then(worker::decode),
     })
@@ -323,6 +325,7 @@ mod tests {
             kicks: 12,
             body_bytes: 13,
             body_crc: 14,
+            trailer_bytes: 5,
             worker: Some(trellis_queue::WorkerInfo::at(
                 trellis_queue::Protocol::Http,
                 "10.0.0.1".to_owned(),

@@ -17,9 +17,9 @@ pub(super) fn encode(worker: &WorkerInfo) -> pb::WorkerInfo {
 
 /// `None` if the protocol is unknown.
 pub(super) fn decode(worker: pb::WorkerInfo) -> Option<Arc<WorkerInfo>> {
-    use Protocol::{Beanstalk, Http, WebSocket, Webhook};
+    use Protocol::{Beanstalk, Http, Sqs, WebSocket, Webhook};
 
-    let mut protocols = [Beanstalk, Http, WebSocket, Webhook].into_iter();
+    let mut protocols = [Beanstalk, Http, Sqs, WebSocket, Webhook].into_iter();
     Some(Arc::new(WorkerInfo {
         protocol: protocols.find(|it| *it as u32 == worker.protocol)?,
         address: worker.address,

@@ -131,6 +131,35 @@ impl AccessControl {
         }
     }
 
+    /// As [`Self::caller`], for a request that names an access key instead of a bearer token.
+    pub(crate) fn key_caller(
+        &self,
+        address: SocketAddr,
+        headers: &HeaderMap,
+        key_id: Option<&str>,
+    ) -> Caller {
+        let token = match (key_id, &self.0.file) {
+            (None, _) => Err(TokenError::Missing),
+            (Some(key_id), Some(file)) => file.access_key(key_id),
+            (Some(_), None) => Err(TokenError::Invalid),
+        };
+        let identity = key_id.and_then(token_file::token_id_of_key);
+        let caller = self.caller(address, headers);
+        match caller.is_trusted {
+            // No signature is verified, so the key proves nothing.
+            true => Caller {
+                token: Err(TokenError::Missing),
+                identity: ANONYMOUS.to_owned(),
+                ..caller
+            },
+            false => Caller {
+                token,
+                identity: identity.unwrap_or_default(),
+                ..caller
+            },
+        }
+    }
+
     /// Checks the permission to download a backup. A port without tokens grants it only to local programs, and only if
     /// `is_direct`: a web page could use DNS rebinding to make a local browser send the request.
     pub fn check_backup(
@@ -204,10 +233,7 @@ impl Caller {
                 ),
             },
         };
-        self.control
-            .0
-            .requests
-            .note(&format_args!("{}: {}", self.address, denied.reason));
+        self.log_refusal(&denied.reason);
         Err(denied)
     }
 
@@ -225,6 +251,28 @@ impl Caller {
     pub(crate) fn with_entry(mut self, entry: &str, headers: &HeaderMap) -> Self {
         self.token = token_file::bearer_in(entry, headers);
         self
+    }
+
+    /// Looks up its access key in a replicated entry.
+    pub(crate) fn with_key_entry(mut self, entry: &str, key_id: &str) -> Self {
+        self.token = token_file::access_key_in(entry, key_id);
+        self
+    }
+
+    /// The secret with which the request must be signed, or why its access key is invalid.
+    pub fn secret_of(&self, key_id: &str) -> Result<String, String> {
+        let entry = self.token.as_ref().map_err(ToString::to_string)?;
+        entry
+            .secret_of(key_id)
+            .ok_or_else(|| TokenError::Invalid.to_string())
+    }
+
+    /// Logs that its request was refused. `reason` must not contain secrets.
+    pub fn log_refusal(&self, reason: &str) {
+        self.control
+            .0
+            .requests
+            .note(&format_args!("{}: {reason}", self.address));
     }
 
     /// Whether the caller has a valid token.
@@ -247,12 +295,12 @@ impl Caller {
     }
 
     /// Whether its token was verified so long ago that it may have been revoked since.
-    pub(crate) fn is_stale(&self) -> bool {
+    pub fn is_stale(&self) -> bool {
         !self.is_trusted && self.authenticated.elapsed() > VERIFIED_FOR
     }
 
     /// The owner of its idempotency keys, if known.
-    pub(crate) fn identity(&self) -> Option<&str> {
+    pub fn identity(&self) -> Option<&str> {
         Some(self.identity.as_str()).filter(|identity| !identity.is_empty())
     }
 
@@ -300,7 +348,7 @@ impl Caller {
     }
 
     /// Whether another group forwarded the request. Such a request is never forwarded again.
-    pub(crate) fn is_forwarded(&self) -> bool {
+    pub fn is_forwarded(&self) -> bool {
         self.is_forwarded
     }
 

@@ -12,7 +12,7 @@ use super::{
 use crate::local::LocalQueues;
 
 /// How often the token of a waiting pull or an open WebSocket is verified again.
-pub(crate) const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
+pub const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies the clients of one port by the access file or the replicated tokens.
 #[derive(Clone)]
@@ -45,6 +45,25 @@ impl Authenticator {
         // Boxed, because its large state would otherwise be part of every request's future.
         Ok(match Box::pin(self.cache.entry(&self.local, id)).await? {
             Some(entry) => caller.with_entry(&entry, headers),
+            None => caller,
+        })
+    }
+
+    /// Identifies a caller by its access key ID alone. If the caller has a token, the frontend must still verify the
+    /// request's signature with [`Caller::secret_of`].
+    pub async fn authenticate_key(
+        &self,
+        address: SocketAddr,
+        headers: &HeaderMap,
+        key_id: Option<&str>,
+    ) -> Result<Caller, Problem> {
+        let caller = self.access.key_caller(address, headers, key_id);
+        let Some((key_id, id)) = key_id.zip(caller.identity()).filter(|_| !caller.is_known())
+        else {
+            return Ok(caller);
+        };
+        Ok(match Box::pin(self.cache.entry(&self.local, id)).await? {
+            Some(entry) => caller.with_key_entry(&entry, key_id),
             None => caller,
         })
     }

@@ -6,7 +6,8 @@ use http::{HeaderMap, header};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use toml::value::Datetime;
-use trellis_tls::{Watched, is_same, sha256};
+use trellis_api::tokens::TokenKind;
+use trellis_tls::{Watched, hmac_sha256, is_same, sha256};
 
 use super::permissions::Permissions;
 
@@ -21,7 +22,10 @@ type Tokens = HashMap<String, Arc<Entry>>;
 pub(super) struct Entry {
     pub name: String,
     pub rights: Permissions,
+    /// The hash of the secret or, for an access key, of the key ID.
     sha256: [u8; 32],
+    /// Only an access key has it.
+    sqs_salt: Option<[u8; 32]>,
     until: Option<Timestamp>,
 }
 
@@ -32,8 +36,15 @@ impl Entry {
             name,
             rights,
             sha256: [0; 32],
+            sqs_salt: None,
             until: None,
         }
+    }
+
+    /// The secret of an access key. It takes both the key ID and the salt, so neither a backup nor a client's log
+    /// reveals it.
+    pub(super) fn secret_of(&self, key_id: &str) -> Option<String> {
+        self.sqs_salt.map(|salt| derive_secret(&salt, key_id))
     }
 }
 
@@ -60,6 +71,7 @@ struct FileEntry {
     name: String,
     rights: Vec<String>,
     sha256: String,
+    sqs_salt: Option<String>,
     until: Option<Datetime>,
 }
 
@@ -80,6 +92,38 @@ impl AccessFile {
     pub(super) fn bearer(&self, headers: &HeaderMap) -> Result<Arc<Entry>, TokenError> {
         find(&self.0.get(), bearer(headers)?, Timestamp::now())
     }
+
+    /// Looks up an access key.
+    pub(super) fn access_key(&self, key_id: &str) -> Result<Arc<Entry>, TokenError> {
+        find_key(&self.0.get(), key_id)
+    }
+}
+
+/// Looks up an access key in a single entry.
+pub(super) fn access_key_in(entry: &str, key_id: &str) -> Result<Arc<Entry>, TokenError> {
+    find_key(
+        &parse(entry.as_bytes()).map_err(|_| TokenError::Invalid)?,
+        key_id,
+    )
+}
+
+/// The token ID within an access key ID, which is `TRL`, that ID and 32 random digits.
+pub(super) fn token_id_of_key(key_id: &str) -> Option<String> {
+    let rest = key_id.strip_prefix("TRL")?;
+    Some(
+        rest.get(..rest.len().checked_sub(32)?)?
+            .to_ascii_lowercase(),
+    )
+}
+
+fn find_key(tokens: &Tokens, key_id: &str) -> Result<Arc<Entry>, TokenError> {
+    let id = token_id_of_key(key_id).ok_or(TokenError::Invalid)?;
+    let entry = tokens.get(&id).filter(|entry| entry.sqs_salt.is_some());
+    verify(entry, key_id, Timestamp::now())
+}
+
+fn derive_secret(salt: &[u8; 32], key_id: &str) -> String {
+    hex::encode(hmac_sha256(salt, &[key_id.as_bytes()]))
 }
 
 /// The bearer token of a request; empty if the header has another scheme.
@@ -107,9 +151,21 @@ fn find(tokens: &Tokens, token: &str, now: Timestamp) -> Result<Arc<Entry>, Toke
         .strip_prefix("trl_")
         .and_then(|rest| rest.split_once('_'));
     let (id, secret) = parts.ok_or(TokenError::Invalid)?;
-    let hash = sha256(secret.as_bytes());
+    // Clients log their access key ID, so it must not work as a bearer secret.
+    verify(
+        tokens.get(id).filter(|entry| entry.sqs_salt.is_none()),
+        secret,
+        now,
+    )
+}
+
+fn verify(
+    entry: Option<&Arc<Entry>>,
+    presented: &str,
+    now: Timestamp,
+) -> Result<Arc<Entry>, TokenError> {
+    let hash = sha256(presented.as_bytes());
     // An unknown ID must take as long as a wrong secret.
-    let entry = tokens.get(id);
     let expected = entry.map_or([0; 32], |entry| entry.sha256);
     let entry = entry
         .filter(|_| is_same(&hash, &expected))
@@ -147,6 +203,12 @@ fn parse(bytes: &[u8]) -> Result<Tokens, String> {
             rights: Permissions::parse(&token.rights).map_err(|why| invalid(&why))?,
             sha256: from_hex(&token.sha256)
                 .ok_or_else(|| invalid("sha256 must have 64 hexadecimal digits"))?,
+            sqs_salt: (token.sqs_salt.as_deref())
+                .map(|salt| {
+                    from_hex(salt)
+                        .ok_or_else(|| invalid("sqs_salt must have 64 hexadecimal digits"))
+                })
+                .transpose()?,
             until: until.transpose()?,
             name: token.name,
         };
@@ -168,22 +230,15 @@ fn parse_expiry(until: &Datetime) -> Option<Timestamp> {
 }
 
 fn from_hex(text: &str) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
-    if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (byte, digits) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-    }
-    Some(bytes)
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::FromHex::from_hex(text).ok()
 }
 
 /// A newly generated token.
 pub struct GeneratedToken {
+    /// The ID by which it is revoked.
+    pub id: String,
+    /// The access key ID, if it is an access key.
+    pub access_key_id: Option<String>,
     /// The value for its owner, which cannot be recovered later.
     pub secret: String,
     /// The `[[token]]` entry for the access file.
@@ -193,6 +248,16 @@ pub struct GeneratedToken {
 impl GeneratedToken {
     /// Generates a token that expires after `days`, if given.
     pub fn new(name: &str, rights: &[String], days: Option<u32>) -> Result<Self, String> {
+        Self::of_kind(TokenKind::Bearer, name, rights, days)
+    }
+
+    /// As [`Self::new`], for a token of any kind.
+    pub fn of_kind(
+        kind: TokenKind,
+        name: &str,
+        rights: &[String],
+        days: Option<u32>,
+    ) -> Result<Self, String> {
         Permissions::parse(rights)?;
         if name.is_empty() || name.len() > 100 || name.chars().any(char::is_control) {
             return Err(format!(
@@ -200,9 +265,12 @@ impl GeneratedToken {
             ));
         }
         // This generator is cryptographically secure. The system seeds it, or the simulation does.
-        let id = to_hex(&rand::random::<[u8; 6]>());
-        let secret = to_hex(&rand::random::<[u8; 32]>());
-        let hash = to_hex(&sha256(secret.as_bytes()));
+        let id = hex::encode(rand::random::<[u8; 6]>());
+        let random = rand::random::<[u8; 32]>();
+        let access_key_id = (kind == TokenKind::Sqs)
+            .then(|| format!("TRL{id}{:032x}", rand::random::<u128>()).to_ascii_uppercase());
+        let digits = hex::encode(random);
+        let hash = hex::encode(sha256(access_key_id.as_ref().unwrap_or(&digits).as_bytes()));
         let quoted = |text: &str| toml::Value::from(text).to_string();
         let rights = rights
             .iter()
@@ -213,6 +281,13 @@ impl GeneratedToken {
         let mut entry = format!(
             "[[token]]\nid = \"{id}\"\nname = {name}\nrights = [{rights}]\nsha256 = \"{hash}\"\n"
         );
+        let secret = match &access_key_id {
+            Some(key_id) => {
+                entry.push_str(&format!("sqs_salt = \"{digits}\"\n"));
+                derive_secret(&random, key_id)
+            }
+            None => format!("trl_{id}_{digits}"),
+        };
         if let Some(days) = days {
             let until =
                 Timestamp::now().checked_add(SignedDuration::from_hours(24 * i64::from(days)));
@@ -220,7 +295,9 @@ impl GeneratedToken {
             entry.push_str(&format!("until = {until:.0}\n"));
         }
         Ok(Self {
-            secret: format!("trl_{id}_{secret}"),
+            id,
+            access_key_id,
+            secret,
             entry,
         })
     }
@@ -229,7 +306,7 @@ impl GeneratedToken {
 impl fmt::Debug for GeneratedToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GeneratedToken")
-            .field("entry", &self.entry)
+            .field("id", &self.id)
             .finish_non_exhaustive()
     }
 }

@@ -6,7 +6,7 @@ use trellis_api::{
     Code, Problem, Request,
     fields::within,
     routes,
-    tokens::{MadeToken, Token, Tokens},
+    tokens::{MadeToken, Token, TokenKind, Tokens},
 };
 use trellis_queue::managed::{DocumentKind, Refusal};
 
@@ -22,6 +22,8 @@ struct Stored {
     name: String,
     rights: Vec<String>,
     days: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kind: Option<TokenKind>,
     /// In the syntax of the access file.
     entry: String,
 }
@@ -53,6 +55,7 @@ pub(crate) async fn list(
                 name: stored.name,
                 rights: stored.rights,
                 days: stored.days,
+                kind: stored.kind,
             })
         });
         tokens.collect()
@@ -69,18 +72,18 @@ pub(crate) async fn create(
     let days = body.days.map(|days| within("days", days, 1..=36_500));
     let days = days.transpose()?;
     Permissions::parse(&body.rights).map_err(|why| Problem::contradiction("rights", &why))?;
-    let token = GeneratedToken::new(&body.name, &body.rights, days)
+    let kind = body.kind.filter(|kind| *kind == TokenKind::Sqs);
+    if kind.is_some() {
+        cx.local.require_level_3("an SQS access key").await?;
+    }
+    let token = GeneratedToken::of_kind(kind.unwrap_or_default(), &body.name, &body.rights, days)
         .map_err(|why| Problem::contradiction("name", &why))?;
-    let id = token
-        .secret
-        .split('_')
-        .nth(1)
-        .unwrap_or_default()
-        .to_owned();
+    let id = token.id;
     let stored = Stored {
         name: body.name,
         rights: body.rights,
         days,
+        kind,
         entry: token.entry,
     };
     let value = serde_json::to_vec(&stored).map_err(|_| Problem::unexpected())?;
@@ -89,6 +92,7 @@ pub(crate) async fn create(
     Ok(MadeToken {
         id,
         token: token.secret,
+        access_key_id: token.access_key_id,
     })
 }
 

@@ -53,6 +53,8 @@ pub(super) fn view(queue: &TubeName, record: &Record, exit: &Exit) -> MessageVie
         labels: exit.labels.clone(),
         death,
         body_bytes: exit.body_bytes,
+        trailer_bytes: exit.trailer_bytes,
+        first_delivered: None,
     }
 }
 
@@ -70,7 +72,7 @@ pub(super) fn message(
         ..render::message(&view(queue, record, left), None, now)
     };
     if let Some(encoding) = encoding.filter(|_| left.keeps_body) {
-        message.set_body(&stored.body, encoding);
+        message.set_content(&stored.body, &stored.trailer, encoding);
     }
     Some(message)
 }

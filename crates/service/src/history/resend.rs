@@ -47,7 +47,9 @@ pub(crate) async fn resend(
         Err(problem) => Ok(Err(problem)),
     };
     let (stored, coverage) = cx.local.read_history(look, read).await??;
-    let Some((exit, body)) = stored.and_then(|it| Some((it.record.exit?, it.body))) else {
+    let Some((exit, body)) =
+        stored.and_then(|it| Some((it.record.exit?, [it.body, it.trailer].concat())))
+    else {
         let detail = format!("{id} is not in the history of {queue}: {coverage}");
         return Err(Problem::new(Code::NotKept, detail));
     };
@@ -58,7 +60,7 @@ pub(crate) async fn resend(
         return Err(Problem::new(Code::NotKept, detail));
     }
     let message = Message {
-        body,
+        body: body.into(),
         priority: exit.priority,
         delay_ms: 0,
         order: Order::Own,
@@ -66,6 +68,8 @@ pub(crate) async fn resend(
         labels: exit.labels,
         dedup: None,
         imported: None,
+        trailer_bytes: exit.trailer_bytes,
+        in_turn: false,
     };
     let send = Send {
         tube: queue.clone(),

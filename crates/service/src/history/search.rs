@@ -21,7 +21,7 @@ use crate::{
     messages::{
         self,
         browse::SHORT_BODY_BYTES_MAX,
-        render::read_body,
+        render::read_content,
         search::{EXAMINED_MAX, Position, search as search_state},
     },
 };
@@ -170,15 +170,15 @@ impl Search {
         page.examined += found.examined;
         page.next = Some(found.next);
         for (mut message, body) in found.messages {
-            let is_short = message.body_bytes <= SHORT_BODY_BYTES_MAX;
+            let is_short = body.stored_bytes() <= SHORT_BODY_BYTES_MAX;
             if is_short || self.query.text.is_some() {
-                let body = read_body(body).await?;
-                page.bytes += body.len() + BODY_READ_BYTES;
+                let (body, trailer) = read_content(body).await?;
+                page.bytes += body.len() + trailer.len() + BODY_READ_BYTES;
                 if !self.matches_body(&body) {
                     continue;
                 }
                 if is_short {
-                    message.set_body(&body, self.query.list.encoding);
+                    message.set_content(&body, &trailer, self.query.list.encoding);
                 }
             }
             page.add(message);

@@ -20,7 +20,7 @@ use crate::{
     auth::{access::Caller, permissions::Permission},
     context::{Context, Reply},
     local::StateView,
-    messages::{self, render::read_body},
+    messages::{self, render::read_content},
 };
 
 /// The most records in a timeline. An outage of a webhook receiver can cause thousands of attempts.
@@ -54,7 +54,7 @@ pub(crate) async fn show(
     let last_exit = records.iter().rfind(|(_, it)| it.record.exit.is_some());
     let (queue, body_bytes) = match (&state.live, last_exit) {
         (Some((view, _)), _) => (view.queue.as_str(), view.body_bytes as usize),
-        (None, Some((queue, stored))) => (queue.as_str(), stored.body.len()),
+        (None, Some((queue, stored))) => (queue.as_str(), stored.body.len() + stored.trailer.len()),
         (None, None) => ("", 0),
     };
     let permit = cx.local.reserve_memory(queue, body_bytes).await?;
@@ -62,7 +62,8 @@ pub(crate) async fn show(
     let message = match state.live {
         Some((view, body)) => {
             let mut message = messages::render::message(&view, state.max_retries, now);
-            message.set_body(&read_body(body).await?, encoding);
+            let (body, trailer) = read_content(body).await?;
+            message.set_content(&body, &trailer, encoding);
             Some(message)
         }
         None => last_exit.and_then(|(queue, it)| render::message(queue, it, Some(encoding), now)),

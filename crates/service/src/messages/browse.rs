@@ -12,7 +12,7 @@ use trellis_queue::managed::MessageView;
 use trellis_types::{Timestamp, TubeName};
 
 use super::{
-    render::{self, read_body},
+    render::{self, read_content},
     search::{EXAMINED_MAX, Found, Position, search},
 };
 use crate::{
@@ -115,7 +115,8 @@ impl Page {
                 message.state = Some(MessageState::Dead);
             }
             if let Some(body) = body {
-                message.set_body(&read_body(body).await?, self.encoding);
+                let (body, trailer) = read_content(body).await?;
+                message.set_content(&body, &trailer, self.encoding);
             }
             messages.push(message);
         }
@@ -160,6 +161,7 @@ pub(crate) async fn show(
     if view.queue != queue {
         message.state = Some(MessageState::Dead);
     }
-    message.set_body(&read_body(body).await?, query.encoding);
+    let (body, trailer) = read_content(body).await?;
+    message.set_content(&body, &trailer, query.encoding);
     Ok(Reply::from(message).with_permit(permit))
 }

@@ -70,7 +70,7 @@ pub(crate) async fn act(
             return Err(Problem::new(Code::SelectionNeeded, detail).with_field("selection"));
         }
     };
-    let done = act_on_selection(cx.local, &mut selection, &action).await?;
+    let done = act_on_selection(cx.local, &mut selection, &action, CHANGED_MAX).await?;
     Ok(Progress {
         done,
         left: selection.left(),
@@ -166,19 +166,20 @@ fn explain(problem: Problem, action: &Action) -> Problem {
     }
 }
 
-/// Changes the next messages with a single command, so that neither a refusal nor the death of this node leaves
+/// Changes up to `limit` more messages with a single command, so that neither a refusal nor the death of this node leaves
 /// a request half done.
-async fn act_on_selection(
+pub async fn act_on_selection(
     local: &LocalQueues,
     selection: &mut Selection,
     action: &Action,
+    limit: u64,
 ) -> Result<u64, Problem> {
     let in_flight = matches!(action, Action::Delete { held: true });
     let is_delete = matches!(action, Action::Delete { .. });
     let original = selection.clone();
     let begin = Instant::now();
     let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
-    let changed_max = CHANGED_MAX.min(selection.allowance()) as usize;
+    let changed_max = limit.min(selection.allowance()) as usize;
     while jobs.len() < changed_max && begin.elapsed() < SEARCH_TIMEOUT {
         let capacity = changed_max - jobs.len();
         // A deletion searches again, so it can skip what does not fit; it also reads past what it has collected.
@@ -208,7 +209,7 @@ async fn act_on_selection(
     if jobs.is_empty() {
         return Ok(0);
     }
-    if !is_delete && selection.is_untouched() && selection.left() > 0 {
+    if !is_delete && original.is_at_start() && selection.left() > 0 {
         check_targets(local, original, action).await?;
     }
     let start = Instant::now();
@@ -263,12 +264,17 @@ async fn check_targets(
     }
 }
 
-/// Deletes all messages that are not in flight, and returns their number.
-pub async fn purge_queue(local: &LocalQueues, queue: &TubeName) -> Result<u64, Problem> {
+/// Deletes all messages, those in flight only if `held`, and returns their number.
+pub async fn purge_queue(
+    local: &LocalQueues,
+    queue: &TubeName,
+    held: bool,
+) -> Result<u64, Problem> {
     let mut selection = Selection::of_all(local, queue).await?;
     let mut done = 0;
     while selection.left() > 0 {
-        done += act_on_selection(local, &mut selection, &Action::Delete { held: false }).await?;
+        done +=
+            act_on_selection(local, &mut selection, &Action::Delete { held }, CHANGED_MAX).await?;
     }
     Ok(done)
 }
@@ -278,7 +284,13 @@ pub(crate) async fn delete_selected(
     local: &LocalQueues,
     mut selection: Selection,
 ) -> Result<(), Problem> {
-    let done = act_on_selection(local, &mut selection, &Action::Delete { held: true }).await?;
+    let done = act_on_selection(
+        local,
+        &mut selection,
+        &Action::Delete { held: true },
+        CHANGED_MAX,
+    )
+    .await?;
     match selection.left() {
         0 => Ok(()),
         left => {

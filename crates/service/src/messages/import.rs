@@ -97,8 +97,12 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
             .map(|died| parse_origin(died, caller))
             .transpose()?,
     };
+    let mut body = Vec::from(decode_body(&message.body_base64)?);
+    let trailer_bytes = message.sqs.unwrap_or_default().append_to(&mut body);
     Ok(managed::Message {
-        body: decode_body(&message.body_base64)?,
+        body: body.into(),
+        trailer_bytes,
+        in_turn: false,
         priority: Priority(message.priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT)),
         delay_ms,
         order: Order::Own,

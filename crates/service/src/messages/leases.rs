@@ -30,8 +30,9 @@ fn check_applied_consumer(
 ) -> Result<(), Problem> {
     let kind = local.read_local(|replica| {
         let notes = replica.machine.notes(queue);
-        let consumer = notes.and_then(|notes| Notes::read(notes).consumer);
-        consumer.map_or(Kind::Pull, |consumer| consumer.kind)
+        notes
+            .filter(|notes| !notes.is_empty())
+            .map_or(Kind::Pull, |notes| Notes::consumer_kind(notes))
     })?;
     let reason = match kind {
         _ if kind == wanted => return Ok(()),
@@ -68,7 +69,8 @@ pub(crate) fn lease_of(delivered: &Delivered) -> LeaseId {
     lease_id(&delivered.message)
 }
 
-pub(crate) async fn settle(
+/// Ends or extends deliveries with one command.
+pub async fn settle(
     local: &LocalQueues,
     queue: &TubeName,
     outcomes: Vec<(LeaseId, End)>,

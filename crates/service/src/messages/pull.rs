@@ -1,18 +1,22 @@
 //! Pulling messages with leases.
 
-use trellis_api::{
-    Code, Problem, Request, delivery::PulledMessages, fields::within, messages::Encoding, routes,
-};
+use bytes::Bytes;
+use trellis_api::{Code, Problem, Request, delivery::PulledMessages, fields::within, routes};
 use trellis_node::Delivered;
 use trellis_push::Kind;
-use trellis_queue::{Protocol, managed};
-use trellis_types::{Seconds, TubeName, limits};
+use trellis_queue::{
+    Protocol,
+    managed::{self, MessageView, QueueView},
+};
+use trellis_types::{Seconds, Timestamp, TubeName, limits};
 
 use super::{
     leases::{LeaseGuard, check_consumer, lease_of, recheck_consumer, release},
-    render::{self, read_body},
+    render::{self, read_content},
 };
 use crate::{
+    auth::access::Caller,
+    budget::Permit,
     context::{Context, Reply},
     idempotency::request_id,
     local::{LocalQueues, StateView},
@@ -48,41 +52,89 @@ pub(crate) async fn pull(
         wait: Some(Seconds(wait)),
         lease: true,
         only: None,
+        runs: false,
         worker: Some(cx.caller.as_worker(Protocol::Http)),
         request: request_id(cx, "pull", content.as_bytes())?,
     };
-    let _waiting = (wait > 0)
-        .then(|| cx.local.reserve_wait(cx.caller))
+    let leased = lease(cx.local, cx.caller, pull).await?;
+    let max_retries = leased.queue.managed.and_then(|it| it.policy.max_retries);
+    let messages = leased.messages.iter().map(|it| {
+        let mut message = render::delivery(&it.view, max_retries, leased.now);
+        message.set_content(&it.body, &it.trailer, query.encoding);
+        message
+    });
+    let response = PulledMessages {
+        messages: messages.collect(),
+        paused: leased.messages.is_empty() && leased.queue.paused.is_some(),
+        replayed: leased.replayed,
+    };
+    Ok(Reply::from(response).with_permit(leased.permit))
+}
+
+/// The result of a pull.
+pub struct Leased {
+    /// The messages, in order of delivery.
+    pub messages: Vec<LeasedMessage>,
+    /// Whether an earlier response to the same request had them.
+    pub replayed: bool,
+    /// The queue after the pull.
+    pub queue: QueueView,
+    /// The cluster time.
+    pub now: Timestamp,
+    /// The memory for the response.
+    pub permit: Permit,
+}
+
+/// A message with its content.
+pub struct LeasedMessage {
+    /// Its state at the delivery.
+    pub view: Box<MessageView>,
+    /// Its body.
+    pub body: Bytes,
+    /// The metadata that was stored behind the body.
+    pub trailer: Bytes,
+}
+
+/// Executes a pull of leases, and reads the bodies. The caller must have called [`check_consumer`].
+pub async fn lease(
+    local: &LocalQueues,
+    caller: &Caller,
+    pull: managed::Pull,
+) -> Result<Leased, Problem> {
+    let _waiting = (pull.wait != Some(Seconds(0)))
+        .then(|| local.reserve_wait(caller))
         .transpose()?;
-    let delivered = cx.local.execute(pull).await?;
-    recheck_consumer(cx.local, &queue, &delivered).await?;
-    let guard = LeaseGuard::new(cx.local, !delivered.is_empty());
-    let reply = respond(cx.local, &queue, delivered, query.encoding).await;
+    let queue = pull.tube.clone();
+    let delivered = local.execute(pull).await?;
+    recheck_consumer(local, &queue, &delivered).await?;
+    let guard = LeaseGuard::new(local, !delivered.is_empty());
+    let leased = load(local, &queue, delivered).await;
     // The leases of a deleted queue no longer exist.
-    if reply
+    if leased
         .as_ref()
         .err()
         .is_none_or(|problem| problem.code() == Code::QueueNotFound)
     {
         guard.disarm();
     }
-    reply
+    leased
 }
 
-async fn respond(
+async fn load(
     local: &LocalQueues,
     queue: &TubeName,
     delivered: Vec<Delivered>,
-    encoding: Encoding,
-) -> Result<Reply<PulledMessages>, Problem> {
+) -> Result<Leased, Problem> {
     let read = |replica: &StateView<'_>| (replica.machine.queue(queue, replica.now), replica.now);
     let (view, now) = local.read_local(read)?;
     let view = view.filter(|view| view.managed.is_some());
     // An empty poll writes no log entry, so nothing has checked yet that the queue exists.
     let view = view.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
-    let max_retries = view.managed.and_then(|managed| managed.policy.max_retries);
 
-    let bytes: usize = delivered.iter().map(|it| it.body.bytes() as usize).sum();
+    let bytes: usize = delivered
+        .iter()
+        .map(|it| it.body.stored_bytes() as usize)
+        .sum();
     let permit = match local.reserve_memory(queue.as_str(), bytes).await {
         Ok(permit) => permit,
         Err(problem) => {
@@ -95,15 +147,18 @@ async fn respond(
     let replayed = delivered.iter().any(|it| it.replayed);
     let mut messages = Vec::with_capacity(delivered.len());
     for Delivered { message, body, .. } in delivered {
-        let mut message = render::delivery(&message, max_retries, now);
-        message.set_body(&read_body(body).await?, encoding);
-        messages.push(message);
+        let (body, trailer) = read_content(body).await?;
+        messages.push(LeasedMessage {
+            view: message,
+            body,
+            trailer,
+        });
     }
-    let paused = messages.is_empty() && view.paused.is_some();
-    Ok(Reply::from(PulledMessages {
+    Ok(Leased {
         messages,
-        paused,
         replayed,
+        queue: view,
+        now,
+        permit,
     })
-    .with_permit(permit))
 }

@@ -20,7 +20,7 @@ pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, now: Timesta
     Message {
         id: message_id(view.job),
         state: Some(view.phase.into()),
-        body_bytes: view.body_bytes,
+        body_bytes: view.body_bytes - view.trailer_bytes,
         attempt: view.attempt,
         failures: view.failures,
         failures_left: max_retries.map(|max| max.saturating_sub(view.failures)),
@@ -73,4 +73,12 @@ pub(crate) fn lease_id(view: &MessageView) -> LeaseId {
 /// Returns a body, reading it from disk if necessary.
 pub async fn read_body(body: Owed) -> Result<Bytes, Problem> {
     load_body(body).await.map_err(|_| Problem::unexpected())
+}
+
+/// As [`read_body`]. Returns the body and its trailer.
+pub(crate) async fn read_content(body: Owed) -> Result<(Bytes, Bytes), Problem> {
+    let length = body.bytes() as usize;
+    let mut stored = read_body(body.without_trailer(0)).await?;
+    let trailer = stored.split_off(length.min(stored.len()));
+    Ok((stored, trailer))
 }

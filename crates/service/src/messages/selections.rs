@@ -82,7 +82,7 @@ pub(crate) async fn select(
 /// The contents of a selection token. Only the client stores it, and may present it to another release, so the field names
 /// are a stored format. It needs no signature: the permission to use it is also the permission to select anything.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Selection {
+pub struct Selection {
     queue: TubeName,
     state: Option<MessageState>,
     filter: Filter,
@@ -184,7 +184,7 @@ impl Selection {
     }
 
     /// Selects all messages of a queue, except those in flight.
-    pub(crate) async fn of_all(local: &LocalQueues, queue: &TubeName) -> Result<Self, Problem> {
+    pub async fn of_all(local: &LocalQueues, queue: &TubeName) -> Result<Self, Problem> {
         Self::new(local, queue, None, Filter::default(), false).await
     }
 
@@ -268,7 +268,7 @@ impl Selection {
     }
 
     /// An estimate of the remaining messages, which is 0 only at the end.
-    pub(crate) fn left(&self) -> u64 {
+    pub fn left(&self) -> u64 {
         match self.state(true) {
             None => 0,
             Some(_) => self
@@ -305,9 +305,25 @@ impl Selection {
         self.state.map(Into::into)
     }
 
-    /// Whether no request has changed any of its messages yet.
-    pub(crate) fn is_untouched(&self) -> bool {
+    /// Whether no request has searched it yet.
+    pub(crate) fn is_at_start(&self) -> bool {
         self.done == 0
+            && matches!(self.keyed, Progress::At(position) if position == Position::default())
+    }
+
+    /// Whether a selected message that is not in flight is still in the queue.
+    pub async fn has_remainder(&self, local: &LocalQueues) -> Result<bool, Problem> {
+        let mut again = Self {
+            round: 1,
+            ..self.clone()
+        };
+        again.search_again();
+        while let Some(found) = again.next(local, 1, false).await? {
+            if !found.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn matches(&self, view: &MessageView) -> bool {

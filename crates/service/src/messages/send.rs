@@ -135,6 +135,8 @@ fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
         labels: check_labels(message.labels.unwrap_or_default())?,
         dedup: dedup.map(parse_dedup).transpose()?,
         imported: None,
+        trailer_bytes: 0,
+        in_turn: false,
     })
 }
 

@@ -10,7 +10,7 @@ use trellis_types::Seconds;
 
 use super::{
     consumer,
-    settings::{check_dead_letter_queue, check_level},
+    settings::{check_dead_letter_queue, check_fifo, check_level},
 };
 use crate::context::Context;
 
@@ -32,6 +32,7 @@ pub(crate) async fn preview(
     let before = before.unwrap_or_default();
     let policy = change.settings.apply(&before)?;
     check_dead_letter_queue(cx.local, cx.caller, &name, managed.as_ref(), &policy)?;
+    check_fifo(&name, managed.as_ref(), &policy)?;
     check_level(cx.local, &policy)?;
     let mut set = SetQueue {
         tube: name.clone(),

@@ -85,8 +85,9 @@ pub(crate) async fn patch(
     change(cx.local, cx.caller, &name, precondition, adapt).await
 }
 
-/// A new dead-letter queue must be in the same group, and the caller must be allowed to send to it.
-pub(super) fn check_dead_letter_queue(
+/// A new dead-letter queue must be in the same group, must accept this source, and the caller must be allowed to send
+/// to it.
+pub fn check_dead_letter_queue(
     local: &LocalQueues,
     caller: &Caller,
     name: &TubeName,
@@ -99,8 +100,35 @@ pub(super) fn check_dead_letter_queue(
     {
         caller.check_send(queue.as_str())?;
         check_same_group(local, name, "dead_letter_queue", queue)?;
+        let notes = local.read_local(|replica| replica.machine.notes(queue).cloned())?;
+        let allowed = Notes::read(&notes.unwrap_or_default()).allowed_sources;
+        if allowed.is_some_and(|allowed| !allowed.iter().any(|it| it == name.as_str())) {
+            let detail =
+                format!("the RedriveAllowPolicy of {queue} does not allow {name} as a source");
+            return Err(Problem::contradiction("dead_letter_queue", &detail));
+        }
     }
     Ok(())
+}
+
+/// SQS clients rely on the order of a FIFO queue, and cannot change its type.
+pub(super) fn check_fifo(
+    name: &TubeName,
+    before: Option<&ManagedView>,
+    policy: &Policy,
+) -> Result<(), Problem> {
+    let was_fifo = |before: &ManagedView| {
+        name.as_str().ends_with(".fifo")
+            && before.policy.per_key.ordered
+            && Notes::read(&before.notes).sqs.is_some()
+    };
+    match !policy.per_key.ordered && before.is_some_and(was_fifo) {
+        true => Err(Problem::contradiction(
+            "per_key",
+            "an SQS FIFO queue must keep per_key.ordered",
+        )),
+        false => Ok(()),
+    }
 }
 
 /// Raising the feature level ends the possibility of a rollback, so no setting does that as a side effect.
@@ -126,6 +154,7 @@ async fn change(
         precondition.check(version)?;
         let policy = modify(managed)?;
         check_dead_letter_queue(local, caller, name, managed, &policy)?;
+        check_fifo(name, managed, &policy)?;
         check_level(local, &policy)?;
         let notes = managed.map(|managed| managed.notes.clone());
         Ok((policy, notes.unwrap_or_default()))
@@ -144,8 +173,17 @@ async fn change(
 pub(crate) async fn update(
     local: &LocalQueues,
     name: &TubeName,
-    mut modify: impl FnMut(Option<&ManagedView>) -> Result<(Policy, Bytes), Problem>,
+    modify: impl FnMut(Option<&ManagedView>) -> Result<(Policy, Bytes), Problem>,
 ) -> Result<(), Problem> {
+    update_queue(local, name, modify).await
+}
+
+/// Reads, modifies and writes a queue's policy and notes, for a frontend with its own error type.
+pub async fn update_queue<E: From<Problem>>(
+    local: &LocalQueues,
+    name: &TubeName,
+    mut modify: impl FnMut(Option<&ManagedView>) -> Result<(Policy, Bytes), E>,
+) -> Result<(), E> {
     for _ in 0..ATTEMPTS_MAX {
         let (view, _) = local.queue(name).await?;
         let managed = view.and_then(|view| view.managed);
@@ -159,10 +197,10 @@ pub(crate) async fn update(
         };
         match local.execute(set).await {
             Err(problem) if problem.code() == Code::Conflict => {}
-            done => return done.map(drop),
+            done => return done.map(drop).map_err(E::from),
         }
     }
-    Err(Refusal::Conflict(0).into())
+    Err(Problem::from(Refusal::Conflict(0)).into())
 }
 
 pub(crate) async fn pause(

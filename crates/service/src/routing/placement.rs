@@ -15,7 +15,7 @@ pub(crate) fn remote_owner(local: &LocalQueues, queue: &TubeName) -> Option<Grou
 }
 
 /// Messages move between queues in a single command, so both queues must be in the same group.
-pub(crate) fn check_same_group(
+pub fn check_same_group(
     local: &LocalQueues,
     queue: &TubeName,
     field: &str,

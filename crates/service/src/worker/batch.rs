@@ -65,6 +65,7 @@ impl Subscription {
             lease: false,
             request: None,
             only: None,
+            runs: false,
             worker: Some(self.identity.clone()),
         }
     }
@@ -143,7 +144,10 @@ async fn fill(
         };
         let size = subscription.size.min(concurrency.unwrap_or(u32::MAX));
         let missing = size.saturating_sub(batch.len() as u32);
-        let bytes: u64 = batch.iter().map(|it| u64::from(it.body.bytes())).sum();
+        let bytes: u64 = batch
+            .iter()
+            .map(|it| u64::from(it.body.stored_bytes()))
+            .sum();
         if missing == 0 || bytes >= BATCH_BYTES_MAX {
             break;
         }

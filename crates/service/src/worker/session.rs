@@ -30,7 +30,7 @@ use crate::{
     local::{LocalQueues, StateView},
     messages::{
         leases::{check_consumer, lease_of, release, settle, truncate_error},
-        render::{self, read_body},
+        render::{self, read_content},
     },
     routing::placement::remote_owner,
 };
@@ -325,9 +325,9 @@ impl Session {
             let Ok(Some(mut delivery)) = self.local.read_local(read) else {
                 continue;
             };
-            match read_body(body).await {
-                Ok(body) => {
-                    delivery.set_body(&body, subscription.encoding);
+            match read_content(body).await {
+                Ok((body, trailer)) => {
+                    delivery.set_content(&body, &trailer, subscription.encoding);
                     rendered.push(delivery);
                     leases.push(render::lease_id(&message));
                 }

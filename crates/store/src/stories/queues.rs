@@ -33,6 +33,8 @@ fn send(key: &str) -> Command {
                 window_ms: 0,
             }),
             imported: None,
+            trailer_bytes: 0,
+            in_turn: false,
         }],
     }))
 }
@@ -47,6 +49,7 @@ fn pull(max: u32) -> Command {
         lease: true,
         request: None,
         only: None,
+        runs: false,
         worker: None,
     }))
 }

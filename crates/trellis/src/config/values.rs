@@ -1,4 +1,4 @@
-//! Convenient notations in settings: units, `~/`, and a price without quotes.
+//! Convenient notations in settings: units, `~/`, and a price or an account without quotes.
 
 use std::{env, path::Path, time::Duration};
 
@@ -9,7 +9,9 @@ use trellis_cli::units::{bytes, duration_in};
 pub(super) fn normalize(key: &str, value: &Value) -> Result<Value, String> {
     let text = match value {
         Value::String(text) => text,
-        Value::Integer(_) | Value::Float(_) if key == "price_per_million" => {
+        Value::Integer(_) | Value::Float(_)
+            if key == "price_per_million" || key == "sqs_account" =>
+        {
             return Ok(value.to_string().into());
         }
         _ => return Ok(value.clone()),

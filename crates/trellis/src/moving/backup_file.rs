@@ -99,8 +99,14 @@ pub(super) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Sto
                     JobState::Buried { sequence } => sequence,
                     _ => 0,
                 };
+                let header = header_of(&job, clock);
+                // A plain copy has no trailer.
+                let crc = match job.trailer_bytes {
+                    0 => crc,
+                    _ => crc32c::crc32c(&record.body[..header.body_bytes as usize]),
+                };
                 jobs.push(Logged {
-                    header: header_of(&job, clock),
+                    header,
                     tube,
                     body: Place { number, at, crc },
                     order,
@@ -129,7 +135,8 @@ pub(super) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Sto
 }
 
 impl BackupBodies {
-    pub(super) fn read(&mut self, job: &Logged<Place>) -> Result<Bytes, Failure> {
+    /// A job's body and its trailer.
+    pub(super) fn read(&mut self, job: &Logged<Place>) -> Result<(Bytes, Bytes), Failure> {
         let Place { number, at, .. } = job.body;
         if self.open.0 != number {
             let records = self
@@ -141,7 +148,9 @@ impl BackupBodies {
         let changed =
             || BadBackup::Read(io::Error::other("the file changed while it was being read"));
         let record = record.ok_or_else(|| bad(&self.name, &changed()))?;
-        Ok(record.body.clone())
+        let mut body = record.body.clone();
+        let trailer = body.split_off(body.len().min(job.header.body_bytes as usize));
+        Ok((body, trailer))
     }
 
     fn block(&mut self, number: u64) -> Result<Vec<pb::BackupRecord>, BadBackup> {

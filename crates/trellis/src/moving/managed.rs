@@ -26,6 +26,8 @@ pub(super) struct Managed {
     orders: BTreeMap<JobId, u64>,
     /// Messages without a time to run of their own.
     without_ttr: BTreeSet<JobId>,
+    /// The lengths of trailers.
+    trailers: BTreeMap<JobId, u32>,
 }
 
 impl Managed {
@@ -60,6 +62,9 @@ impl Managed {
     pub(super) fn add_job(&mut self, job: &JobRow) {
         if job.order != job.id.0 {
             self.orders.insert(job.id, job.order);
+        }
+        if job.trailer_bytes > 0 {
+            self.trailers.insert(job.id, job.trailer_bytes);
         }
         if job.ttr.0 == 0 {
             self.without_ttr.insert(job.id);
@@ -113,6 +118,15 @@ impl Managed {
     /// Sorts the messages of a queue by arrival.
     pub(super) fn position(&self, job: JobId) -> u64 {
         self.orders.get(&job).copied().unwrap_or(job.0)
+    }
+
+    /// The size of a message with its trailer.
+    pub(super) fn stored_bytes(&self, job: &Logged<Place>) -> usize {
+        job.header.body_bytes as usize
+            + self
+                .trailers
+                .get(&job.header.job)
+                .map_or(0, |bytes| *bytes as usize)
     }
 
     /// The queue in which a message died.
@@ -170,6 +184,9 @@ impl Managed {
     ) -> Vec<String> {
         let mut counts = BTreeMap::<_, u64>::new();
         for job in jobs {
+            if self.trailers.contains_key(&job.header.job) && !kept(job) {
+                *counts.entry((&job.tube, "SQS attributes")).or_default() += 1;
+            }
             let Some(has) = self.attributes.get(&job.header.job) else {
                 continue;
             };

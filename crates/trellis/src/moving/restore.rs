@@ -18,7 +18,7 @@ use trellis_cli::{
     queues::backlog,
 };
 use trellis_push::{Kind, Notes as QueueNotes};
-use trellis_types::TubeName;
+use trellis_types::{JobId, TubeName};
 use trellis_wire::binlog::Logged;
 
 use super::{
@@ -37,6 +37,8 @@ pub(super) struct Restore {
     pub(super) api: Client,
     /// The selected queues whose messages go through the import route.
     pub(super) queues: BTreeSet<TubeName>,
+    /// The jobs of those queues that are too large for that route.
+    oversized: BTreeSet<JobId>,
     /// Each after its dead-letter queue.
     new: Vec<NewQueue>,
     /// How the result will differ from the backup.
@@ -73,6 +75,7 @@ impl Restore {
         let mut plan = Self {
             api,
             queues: BTreeSet::new(),
+            oversized: BTreeSet::new(),
             new: Vec::new(),
             warnings: Vec::new(),
         };
@@ -83,11 +86,14 @@ impl Restore {
             .collect();
         for job in &store.jobs {
             if let Some(load) = loads.get_mut(&job.tube) {
-                let bytes = u64::from(job.header.body_bytes);
+                let bytes = managed.stored_bytes(job);
                 load.messages += 1;
-                load.bytes += bytes;
+                load.bytes += bytes as u64;
 
-                load.oversized += u64::from(!fits(job));
+                if bytes > IMPORTED_BYTES_MAX {
+                    load.oversized += 1;
+                    plan.oversized.insert(job.header.job);
+                }
                 load.origins.extend(managed.origin(job.header.job));
             }
         }
@@ -107,7 +113,7 @@ impl Restore {
 
     /// Whether a job goes through the import route rather than the beanstalkd protocol.
     pub(super) fn takes(&self, job: &Logged<Place>) -> bool {
-        self.queues.contains(&job.tube) && fits(job)
+        self.queues.contains(&job.tube) && !self.oversized.contains(&job.header.job)
     }
 
     fn add(
@@ -160,6 +166,11 @@ impl Restore {
             let change = parse_change(&saved, None)?;
             let effect = preview(&self.api, current.as_str(), &change, false)?;
             self.warnings.extend(effect.warning(current.as_str()));
+            if QueueNotes::read(&queue.notes).sqs.is_some() {
+                self.warnings.push(format!(
+                    "{current}: its tags and SQS-only attributes, such as DelaySeconds and ContentBasedDeduplication, are lost; set them again"
+                ));
+            }
             let consumer = self.check_consumer(current, &queue.notes)?;
             let mut settings = change.settings;
             let limits = ChangedSettings {
@@ -328,8 +339,4 @@ impl Restore {
             .map(drop)
             .map_err(|error| error.into_write_failure().context(&queue.name))
     }
-}
-
-fn fits(job: &Logged<Place>) -> bool {
-    job.header.body_bytes as usize <= IMPORTED_BYTES_MAX
 }

@@ -40,7 +40,7 @@ pub(super) fn header_of(job: &JobRow, clock: Clock) -> Header {
         priority: job.priority,
         delay_ns: u64::from(job.delay.0) * SECOND,
         ttr_ns: u64::from(job.ttr.0.max(1)) * SECOND,
-        body_bytes: job.body_bytes,
+        body_bytes: job.body_bytes.saturating_sub(job.trailer_bytes),
         // No job is of 1970.
         created_ns: clock.wall_ns(job.created).max(1),
         deadline_ns,
@@ -90,6 +90,7 @@ pub(super) fn row_of(header: &Header, stand: &Stand, now: Timestamp) -> JobRow {
         kicks: header.kicks,
         body_bytes: header.body_bytes,
         body_crc: stand.body_crc,
+        trailer_bytes: 0,
     }
 }
 

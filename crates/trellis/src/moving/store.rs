@@ -66,7 +66,15 @@ impl Bodies {
     pub(super) fn read(&mut self, job: &Logged<Place>) -> Result<Bytes, Failure> {
         match self {
             Self::Folder(bodies) => bodies.read(job),
-            Self::Backup(bodies) => bodies.read(job),
+            Self::Backup(bodies) => Ok(bodies.read(job)?.0),
+        }
+    }
+
+    /// The metadata behind a job's body.
+    pub(super) fn trailer(&mut self, job: &Logged<Place>) -> Result<Bytes, Failure> {
+        match self {
+            Self::Folder(_) => Ok(Bytes::new()),
+            Self::Backup(bodies) => Ok(bodies.read(job)?.1),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use trellis_api::import::IMPORTED_BYTES_MAX;
+use trellis_api::{attributes::SqsMetadata, import::IMPORTED_BYTES_MAX};
 use trellis_cli::confirm::accept_loss;
 use trellis_types::{
     Seconds, TubeName,
@@ -256,7 +256,7 @@ impl Import<'_> {
         };
         let mut bytes = 0;
         let batch = jobs.iter().take(MOVED_AT_ONCE_JOBS_MAX).take_while(|job| {
-            bytes += job.header.body_bytes as usize;
+            bytes += self.managed.stored_bytes(job);
             bytes <= most && queue_of(job) == queue
         });
         batch.count().max(1)
@@ -273,12 +273,15 @@ impl Import<'_> {
         else {
             return self.put_all(batch);
         };
-        let messages = logged
-            .iter()
-            .zip(&batch)
-            .map(|(logged, job)| self.managed.message(logged, job));
-        self.carrier
-            .restore(&restore.api, &batch, messages.collect())
+        let mut messages = Vec::with_capacity(batch.len());
+        for (logged, job) in logged.iter().zip(&batch) {
+            let mut message = self.managed.message(logged, job);
+            if self.managed.stored_bytes(logged) > job.body.len() {
+                message.sqs = Some(SqsMetadata::from_trailer(&self.bodies.trailer(logged)?));
+            }
+            messages.push(message);
+        }
+        self.carrier.restore(&restore.api, &batch, messages)
     }
 
     fn put_all(&mut self, mut batch: Vec<Job>) -> Result<(), Failure> {

@@ -179,12 +179,15 @@ pub(super) async fn run(
     sent.register(&mut metrics);
     let _ = push.set(Push::start(node.clone(), settings.push.clone(), sent));
     let price = settings.api.as_ref().and_then(|api| api.price_per_million);
-    node.members().set_peer_api(Arc::new(QueueService::new(
+    let service = QueueService::new(
         Arc::clone(&slot),
         push,
         price,
         trellis_service::Capacity::for_memory(settings.memory_bytes_max),
-    )));
+    );
+    tokio::spawn(trellis_sqs::run_move_tasks(service.local().clone()));
+    node.members()
+        .set_peer_api(Arc::new(trellis_sqs::PeerService(service)));
     // Set once, here.
     let _ = registry.set(metrics);
     let _ = slot.set(node.clone());

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use trellis_http::AdfSettings;
 use trellis_service::TokenPolicy;
+use trellis_sqs::SqsSettings;
 use trellis_types::{Seconds, limits};
 
 use super::{
@@ -25,6 +26,8 @@ pub(crate) struct Api {
     pub hosts: Vec<String>,
     /// What a million operations cost.
     pub price_per_million: Option<f64>,
+    /// How queues are named to SQS clients.
+    pub sqs: SqsSettings,
 }
 
 impl Api {
@@ -87,8 +90,41 @@ impl Api {
             asks,
             hosts: config.api_hosts.clone(),
             price_per_million,
+            sqs: check_sqs(config)?,
         }))
     }
+}
+
+fn check_sqs(config: &Config) -> Result<SqsSettings, Mistake> {
+    let (region, account) = (config.sqs_region.clone(), config.sqs_account.clone());
+    let is_region = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    if !(1..=64).contains(&region.len()) || !region.bytes().all(is_region) {
+        return Err(Mistake::new(
+            "sqs_region",
+            quoted(&region),
+            "letters, digits and hyphens, such as us-east-1",
+        ));
+    }
+    if account.len() != 12 || !account.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(Mistake::new("sqs_account", quoted(&account), "12 digits"));
+    }
+    let url = config.api_url.trim_end_matches('/');
+    let host = url
+        .strip_prefix("https://")
+        .or_else(|| url.strip_prefix("http://"));
+    let is_host = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
+    if !url.is_empty() && !host.is_some_and(|host| host.bytes().all(is_host)) {
+        return Err(Mistake::new(
+            "api_url",
+            quoted(url),
+            "a URL without a path, such as https://queues.example.com",
+        ));
+    }
+    Ok(SqsSettings {
+        url: host.map(|_| url.to_owned()),
+        region,
+        account,
+    })
 }
 
 /// The port for clients of Adf.QueueServer.

@@ -25,7 +25,7 @@ use trellis_node::{
     upkeep::{DiskMark, Status},
 };
 use trellis_push::{Outgoing, Push, PushMetrics, PushSettings, Transport, UrlPolicy};
-use trellis_service::AccessControl;
+use trellis_service::{AccessControl, QueueService};
 use trellis_types::NodeId;
 
 use super::{
@@ -327,8 +327,11 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
         push: Arc::new(OnceLock::from(push.clone())),
         hosts: Vec::new(),
         price_per_million: None,
+        sqs: Default::default(),
     };
     let node = Arc::new(OnceLock::from(node.clone()));
+    let service = QueueService::new(node.clone(), settings.push.clone(), None, settings.capacity);
+    tokio::spawn(trellis_sqs::run_move_tasks(service.local().clone()));
     tokio::spawn(serve_api_streams(
         net.listen(host, Port::Api),
         node,

@@ -10,6 +10,7 @@ use super::{
 const CRATE_ROOTS: &[&str] = &[
     "crates/api/src/lib.rs",
     "crates/cli/src/lib.rs",
+    "crates/sqs/src/lib.rs",
     "crates/http/src/lib.rs",
     "crates/service/src/lib.rs",
 ];

@@ -17,8 +17,9 @@ const LAYERS: &[(&str, u8)] = &[
     ("push", 5),
     ("service", 6),
     ("beanstalk", 7),
-    ("http", 7),
-    ("trellis", 8),
+    ("sqs", 7),
+    ("http", 8),
+    ("trellis", 9),
 ];
 
 /// Crates that know no task, clock, chance or I/O.

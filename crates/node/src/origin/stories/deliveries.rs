@@ -179,6 +179,7 @@ fn messages_that_were_pulled_are_told_and_taken_back_as_jobs_are() {
         lease: false,
         request: None,
         only: None,
+        runs: false,
         worker: None,
     };
     story.say(
@@ -227,6 +228,7 @@ fn pull_in_flight(lease: bool) -> (Story, Client) {
         lease,
         request: None,
         only: None,
+        runs: false,
         worker: None,
     }));
     story.say(&client, [Call::Ask(Box::new(pull))]);

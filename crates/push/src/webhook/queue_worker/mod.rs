@@ -358,6 +358,7 @@ impl QueueWorker {
             timeout: Some(Seconds(config.timeout.0.saturating_add(SETTLE_MARGIN.0))),
             wait: None,
             only: None,
+            runs: false,
             lease: false,
             worker: Some(self.identity.clone()),
             request: None,

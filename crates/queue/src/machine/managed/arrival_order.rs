@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use trellis_types::{JobId, TubeName};
+use trellis_types::{JobId, Timestamp, TubeName};
 
-use super::{super::Machine, Cursor, Messages};
+use super::{
+    super::{Machine, jobs::Standing},
+    Cursor, Messages,
+};
 use crate::{
     JobState, TubeId,
     managed::{LaneId, MessageView, Phase},
@@ -59,6 +62,32 @@ impl Machine {
             && self
                 .managed(tube)
                 .is_some_and(|managed| managed.queue.policy.per_key.ordered)
+    }
+
+    /// When the last message of this one's key becomes due, if that is delayed and was never delivered.
+    pub(super) fn last_delay_of_key(&self, id: JobId) -> Option<Timestamp> {
+        let lane = self.lane_of(id).filter(|_| self.at_level_3())?;
+        let others = &self.managed(self.lanes.get(&lane)?.tube)?.by_arrival.others;
+        let (_, _, last) = others
+            .range((lane, 0, JobId(0))..=(lane, u64::MAX, JobId(u64::MAX)))
+            .next_back()?;
+        match self
+            .jobs
+            .get(*last)
+            .map(|job| (job.standing, job.reserves))?
+        {
+            (Standing::Delayed(until), 0) => Some(until),
+            _ => None,
+        }
+    }
+
+    /// The message that may be delivered together with `previous`, which has just started and so blocks its key.
+    pub(super) fn next_of_run(&self, tube: TubeId, previous: JobId) -> Option<JobId> {
+        let managed = self.managed(tube).filter(|_| self.is_fifo(tube))?;
+        if managed.is_held_back(self.tubes.get(tube)?.reserved) {
+            return None;
+        }
+        managed.by_arrival.first_ready(self.lane_of(previous)?)
     }
 
     /// A queue's keyed messages in one phase or all, key by key in order of arrival. Bounds as in [`Self::messages`].

@@ -58,6 +58,7 @@ impl Machine {
             bytes_max: pull.bytes_max,
             timeout: pull.timeout,
             lease: pull.lease,
+            runs: pull.runs && self.at_level_3(),
             memo: name.map(|(name, _)| name),
             fingerprint: name.map_or(0, |(_, fingerprint)| fingerprint),
             worker: pull.worker.clone().filter(|_| self.at_level_3()),
@@ -190,12 +191,14 @@ impl Machine {
         let mut bytes = 0_u64;
         while pulled.len() < usize::try_from(terms.max).unwrap_or(usize::MAX) {
             self.show_lanes();
-            let Some(place) = self.tubes.get(tube).and_then(|tube| tube.offered()) else {
+            let previous = pulled.last().filter(|_| terms.runs);
+            let next = previous.and_then(|it| self.next_of_run(tube, it.job));
+            let Some(id) = next.or_else(|| Some(self.tubes.get(tube)?.offered()?.job)) else {
                 break;
             };
             let Some((ttr, body_bytes)) = self
                 .jobs
-                .get(place.job)
+                .get(id)
                 .map(|job| (self.pull_timeout(job), job.body_bytes))
             else {
                 break;
@@ -208,12 +211,12 @@ impl Machine {
                 self.pulled = self.pulled.saturating_add(1);
             }
             let ttr = terms.timeout.unwrap_or(ttr);
-            let Some(attempt) = self.hold_for(place.job, holder, ttr) else {
+            let Some(attempt) = self.hold_for(id, holder, ttr) else {
                 break;
             };
-            self.name_holder(place.job, terms.worker.as_ref());
+            self.name_holder(id, terms.worker.as_ref());
             pulled.push(Pulled {
-                job: place.job,
+                job: id,
                 attempt,
                 body_bytes,
                 replayed: false,

@@ -81,6 +81,7 @@ pub(in super::super) fn pull(terms: &PullTerms, hash: &mut Hash) {
     hash.word(terms.memo.map_or(0, |[_, second]| second));
     hash.word(terms.fingerprint);
     hash.worker(terms.worker.as_deref());
+    hash.added(8, terms.runs.into());
 }
 
 fn optional(value: Option<u64>, hash: &mut Hash) {
@@ -178,6 +179,7 @@ fn attributes(attributes: &Attributes, hash: &mut Hash) {
             DedupMode::Window => 1,
             DedupMode::UntilStarted => 2,
             DedupMode::UntilDone => 3,
+            DedupMode::FullWindow => 7,
         });
         hash.word(first);
         hash.word(second);
@@ -199,6 +201,7 @@ fn attributes(attributes: &Attributes, hash: &mut Hash) {
         hash.word(death.failures.into());
         hash.added(6, death.attempt.into());
     }
+    hash.added(8, attributes.first_delivered.0);
 }
 
 fn lane(row: &LaneRow, hash: &mut Hash) {
@@ -227,6 +230,7 @@ fn document(document: &Document, hash: &mut Hash) {
         DocumentKind::Schedule => 2,
         DocumentKind::Setting => 3,
         DocumentKind::Pull => 4,
+        DocumentKind::Task => 5,
     });
     hash.text(&document.name);
     hash.word(document.version);
@@ -267,6 +271,7 @@ pub(super) fn record(record: &Record) -> u64 {
         hash.pair(exit.priority.0, exit.attempts);
         hash.pair(exit.failures, exit.body_bytes);
         hash.word(exit.keeps_body.into());
+        hash.added(1, exit.trailer_bytes.into());
         hash.text(&exit.error);
         hash.text(exit.key.as_deref().unwrap_or_default());
         for (name, value) in &exit.labels {

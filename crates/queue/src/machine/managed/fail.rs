@@ -8,7 +8,7 @@ use trellis_types::{
 use super::super::{Machine, jobs::Job};
 use crate::{
     DiscardReason, JobState, Key, Outcome, TubeId,
-    managed::{Arrival, Attributes, Death, Exhausted, ExitReason, Reason},
+    managed::{Arrival, Attributes, Death, DedupMode, Exhausted, ExitReason, Reason},
 };
 
 /// How a delivery failed.
@@ -36,7 +36,12 @@ impl Machine {
         self.count(tube, |totals| {
             totals.failed = totals.failed.saturating_add(1);
         });
+        let hold = self.holds.get(&id).filter(|_| self.at_level_3());
+        let since = hold.map(|hold| hold.since).unwrap_or_default();
         let attributes = self.attributes_mut(id);
+        if attributes.failures == 0 && attributes.death.is_none() {
+            attributes.first_delivered = since;
+        }
         attributes.failures = attributes.failures.saturating_add(1);
         failure.error.clone_into(&mut attributes.error);
         let failures = attributes.failures;
@@ -251,8 +256,16 @@ impl Machine {
         }
     }
 
-    /// A second message of the same may come again.
+    /// A second message of the same may come again, unless its window must run out.
     pub(in super::super) fn forget_dedup(&mut self, id: JobId) {
+        let dedup = self.attributes.get(&id).and_then(|it| it.dedup);
+        if dedup.is_some_and(|(_, mode)| mode != DedupMode::FullWindow) {
+            self.clear_dedup(id);
+        }
+    }
+
+    /// As [`Self::forget_dedup`], in any mode.
+    pub(super) fn clear_dedup(&mut self, id: JobId) {
         let Some((memo, _)) = self
             .attributes
             .get(&id)

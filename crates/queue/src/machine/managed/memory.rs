@@ -24,6 +24,8 @@ const DOCUMENT_BYTES: u64 = 512;
 const LANE_BYTES: u64 = 448;
 /// The index entries of a message with a key.
 const KEYED_BYTES: u64 = 96;
+/// The length of a trailer.
+pub(super) const TRAILER_BYTES: u64 = 32;
 const LABEL_BYTES: u64 = 80;
 const SMALL_CHANGE_BYTES: u64 = 1_024;
 /// Enough to give a queue a consumer with an ordinary URL.
@@ -125,6 +127,7 @@ impl Machine {
             .chain(self.lanes.values().map(|lane| lane_bytes(&lane.key)))
             .chain(self.memos.iter().map(|(_, memo)| memo_bytes(memo)))
             .chain(documents)
+            .chain(self.trailers.values().map(|_| TRAILER_BYTES))
             .chain(self.holders.values().map(|_| HOLDER_BYTES))
             .fold(0, u64::saturating_add);
     }

@@ -24,6 +24,7 @@ mod send;
 mod settle;
 mod shared_turn;
 mod timeout;
+mod trailer;
 
 use std::collections::{BTreeMap, BTreeSet};
 

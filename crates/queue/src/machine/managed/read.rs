@@ -80,6 +80,12 @@ impl Machine {
         self.queue_named(name).is_some()
     }
 
+    /// All queues, in order of creation.
+    pub fn queues(&self) -> impl Iterator<Item = (&TubeName, &Queue)> + '_ {
+        let tubes = self.tubes.values();
+        tubes.filter_map(|tube| Some((&tube.name, &tube.managed.as_ref()?.queue)))
+    }
+
     /// The queues of which the doors have noted something.
     pub fn noted(&self) -> impl Iterator<Item = (&TubeName, &Queue)> + '_ {
         self.noted.iter().filter_map(|id| {
@@ -151,6 +157,10 @@ impl Machine {
                 .filter(|_| died)
                 .and_then(|attributes| attributes.death.clone()),
             body_bytes: job.body_bytes,
+            trailer_bytes: self.trailer_bytes(id),
+            first_delivered: attributes
+                .map(|it| it.first_delivered)
+                .filter(|at| at.0 > 0),
         })
     }
 

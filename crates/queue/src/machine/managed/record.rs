@@ -87,6 +87,7 @@ impl Machine {
             key: message.key,
             labels: message.labels,
             body_bytes: message.body_bytes,
+            trailer_bytes: message.trailer_bytes,
             keeps_body: false,
         });
         match self.report.records.last_mut() {

@@ -11,7 +11,7 @@ use super::{
     counters::operations,
     dead_letters::BY_NAME,
     memo::weight_of as weight_of_memo,
-    memory::{Purpose, attribute_bytes, lane_bytes, message_bytes},
+    memory::{Purpose, TRAILER_BYTES, attribute_bytes, lane_bytes, message_bytes},
     timeout::FOLLOWS_QUEUE,
 };
 use crate::{
@@ -117,6 +117,10 @@ impl Machine {
             Err(refusal) => return Sent::Refused(refusal),
             Ok(()) => {}
         }
+        let trailer_bytes = match self.at_level_3() {
+            true => message.trailer_bytes.min(body_bytes),
+            false => 0,
+        };
         let attributes = Attributes {
             labels: message.labels.clone(),
             dedup: dedup.map(|(name, dedup)| (name, dedup.mode)),
@@ -126,12 +130,14 @@ impl Machine {
         let bytes = message_bytes()
             .saturating_add(attribute_bytes(&attributes))
             .saturating_add(message.key.as_deref().map_or(0, lane_bytes))
-            .saturating_add(dedup.map_or(0, |_| JOB_MEMORY_BYTES));
-        if !is_plain && !self.has_memory(extras, bytes, Purpose::Growth) {
+            .saturating_add(dedup.map_or(0, |_| JOB_MEMORY_BYTES))
+            .saturating_add(if trailer_bytes > 0 { TRAILER_BYTES } else { 0 });
+        if (!is_plain || trailer_bytes > 0) && !self.has_memory(extras, bytes, Purpose::Growth) {
             return Sent::Refused(Refusal::MemoryFull);
         }
 
         let id = JobId(self.meta.next_job);
+        self.add_trailer(id, trailer_bytes);
         if !is_plain {
             let lane = message
                 .key
@@ -152,7 +158,13 @@ impl Machine {
             true => JobState::Buried {
                 sequence: self.take_sequence(),
             },
-            false => self.ready_or_delayed(message.delay_ms),
+            false => match self.last_delay_of_key(id).filter(|_| message.in_turn) {
+                // Also if that time has passed: the earlier message may still wait for its timer.
+                Some(until) => JobState::Delayed {
+                    until: until.max(self.meta.now.after_ms(message.delay_ms)),
+                },
+                None => self.ready_or_delayed(message.delay_ms),
+            },
         };
         if let Some(imported) = imported {
             self.import_failures(id, imported, message.delay_ms);
@@ -302,7 +314,7 @@ impl Machine {
 
     fn remember_message(&mut self, name: [u64; 2], dedup: Dedup, job: JobId) {
         let until = match dedup.mode {
-            DedupMode::Window => self.meta.now.after_ms(dedup.window_ms),
+            DedupMode::Window | DedupMode::FullWindow => self.meta.now.after_ms(dedup.window_ms),
             DedupMode::UntilStarted | DedupMode::UntilDone => trellis_types::Timestamp(u64::MAX),
         };
         let first = Remembered {

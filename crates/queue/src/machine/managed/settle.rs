@@ -173,7 +173,9 @@ impl Machine {
             .and_then(|attributes| attributes.dedup)
             .is_some_and(|(_, mode)| mode == DedupMode::Window);
         // What was done is remembered for its time; what was not may be sent again.
-        if how != Departure::Done || !window {
+        if how == Departure::Deleted {
+            self.clear_dedup(id);
+        } else if how != Departure::Done || !window {
             self.forget_dedup(id);
         }
         self.dismiss(id);

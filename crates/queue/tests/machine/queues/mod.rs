@@ -59,6 +59,8 @@ fn message(body: &str) -> Message {
         labels: Vec::new(),
         dedup: None,
         imported: None,
+        trailer_bytes: 0,
+        in_turn: false,
     }
 }
 
@@ -79,6 +81,7 @@ fn pull(queue: &str, max: u32) -> Pull {
         lease: true,
         request: None,
         only: None,
+        runs: false,
         worker: None,
     }
 }

@@ -74,6 +74,7 @@ fn a_message() -> impl Strategy<Value = Message> {
         DedupMode::Window,
         DedupMode::UntilStarted,
         DedupMode::UntilDone,
+        DedupMode::FullWindow,
     ]);
     let dedup = option::weighted(0.3, (0..3_u64, mode)).prop_map(|dedup| {
         dedup.map(|(hash, mode)| Dedup {
@@ -83,17 +84,29 @@ fn a_message() -> impl Strategy<Value = Message> {
         })
     });
     let key = option::of(prop::sample::select(vec!["x", "y", "z"]));
-    (0..3_u32, 0..3_000_u64, order(), key, dedup, imported()).prop_map(
-        |(priority, delay, order, key, dedup, imported)| Message {
-            imported,
-            priority: Priority(priority),
-            delay_ms: delay.saturating_sub(2_000),
-            order,
-            key: key.map(str::to_owned),
-            dedup,
-            ..message("body")
-        },
+    (
+        0..3_u32,
+        0..3_000_u64,
+        order(),
+        key,
+        dedup,
+        imported(),
+        0..6_u32,
+        any::<bool>(),
     )
+        .prop_map(
+            |(priority, delay, order, key, dedup, imported, trailer_bytes, in_turn)| Message {
+                trailer_bytes,
+                in_turn,
+                imported,
+                priority: Priority(priority),
+                delay_ms: delay.saturating_sub(2_000),
+                order,
+                key: key.map(str::to_owned),
+                dedup,
+                ..message("body")
+            },
+        )
 }
 
 fn imported() -> impl Strategy<Value = Option<Box<Imported>>> {
@@ -166,8 +179,10 @@ fn command() -> impl Strategy<Value = Command> {
         any::<bool>(),
         request(),
         option::weighted(0.2, job()),
+        any::<bool>(),
     );
-    let pull = pull.prop_map(|(tube, max, wait, lease, request, only)| Pull {
+    let pull = pull.prop_map(|(tube, max, wait, lease, request, only, runs)| Pull {
+        runs,
         only,
         worker: (max > 1).then(|| WorkerInfo::at(Protocol::Http, max.to_string())),
         tube,

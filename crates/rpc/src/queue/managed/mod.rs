@@ -67,6 +67,7 @@ fn mode(mode: DedupMode) -> pb::DedupMode {
         DedupMode::Window => pb::DedupMode::Window,
         DedupMode::UntilStarted => pb::DedupMode::UntilStarted,
         DedupMode::UntilDone => pb::DedupMode::UntilDone,
+        DedupMode::FullWindow => pb::DedupMode::FullWindow,
     }
 }
 
@@ -75,6 +76,7 @@ fn mode_of(mode: i32) -> Option<DedupMode> {
         pb::DedupMode::Window => DedupMode::Window,
         pb::DedupMode::UntilStarted => DedupMode::UntilStarted,
         pb::DedupMode::UntilDone => DedupMode::UntilDone,
+        pb::DedupMode::FullWindow => DedupMode::FullWindow,
     })
 }
 
@@ -84,6 +86,7 @@ fn kind(kind: DocumentKind) -> pb::DocumentKind {
         DocumentKind::Schedule => pb::DocumentKind::Schedule,
         DocumentKind::Setting => pb::DocumentKind::Setting,
         DocumentKind::Pull => pb::DocumentKind::Pull,
+        DocumentKind::Task => pb::DocumentKind::Task,
     }
 }
 
@@ -93,6 +96,7 @@ fn kind_of(kind: i32) -> Option<DocumentKind> {
         pb::DocumentKind::Schedule => Some(DocumentKind::Schedule),
         pb::DocumentKind::Setting => Some(DocumentKind::Setting),
         pb::DocumentKind::Pull => Some(DocumentKind::Pull),
+        pb::DocumentKind::Task => Some(DocumentKind::Task),
         pb::DocumentKind::Unknown => None,
     }
 }

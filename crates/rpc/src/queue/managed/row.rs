@@ -176,6 +176,7 @@ impl From<&AttributesRow> for pb::AttributesRow {
         Self {
             job: row.job.0,
             failures: its.failures,
+            first_delivered: its.first_delivered.0,
             error: its.error.clone(),
             lane: its.lane.map_or(0, |lane| lane.0),
             labels: labels(&its.labels),
@@ -205,6 +206,7 @@ pub(in super::super) fn attributes_row(row: pb::AttributesRow) -> Option<Attribu
         job: JobId(row.job),
         attributes: Attributes {
             failures: row.failures,
+            first_delivered: Timestamp(row.first_delivered),
             error: row.error,
             lane: (row.lane != 0).then_some(LaneId(row.lane)),
             labels: pairs(row.labels),
@@ -321,6 +323,7 @@ impl From<&PullTerms> for pb::PullTerms {
             bytes_max: terms.bytes_max,
             timeout: terms.timeout.map(|timeout| timeout.0),
             lease: terms.lease,
+            runs: terms.runs,
             memo: terms.memo.map(hash),
             fingerprint: terms.fingerprint,
             worker: terms.worker.as_deref().map(worker::encode),
@@ -334,6 +337,7 @@ pub(in super::super) fn terms(terms: pb::PullTerms) -> PullTerms {
         bytes_max: terms.bytes_max,
         timeout: terms.timeout.map(Seconds),
         lease: terms.lease,
+        runs: terms.runs,
         memo: terms.memo.as_ref().map(words),
         fingerprint: terms.fingerprint,
         worker: terms.worker.and_then(worker::decode),

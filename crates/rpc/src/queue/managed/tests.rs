@@ -38,6 +38,8 @@ fn send() -> Send {
         labels: Vec::new(),
         dedup: None,
         imported: None,
+        trailer_bytes: 0,
+        in_turn: false,
     };
     let special = Message {
         priority: Priority(7),
@@ -139,6 +141,7 @@ fn commands() -> Vec<Command> {
             lease: true,
             request: request(),
             only: None,
+            runs: false,
         })),
         Command::Settle(Box::new(Settle {
             tube: name("mail"),

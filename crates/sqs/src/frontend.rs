@@ -1,0 +1,220 @@
+//! The path of a client's request: authenticate it before its body is read, verify its signature, then execute it.
+
+use std::{net::SocketAddr, time::SystemTime};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, header, request::Parts};
+use tokio::time::sleep;
+use trellis_api::{Code, Problem, RawResponse};
+use trellis_service::{Authenticator, Caller, LocalQueues, VERIFY_INTERVAL};
+
+use crate::{
+    action::{Action, TARGET_HEADER},
+    context::Context,
+    dispatch,
+    endpoint::{Endpoint, SqsSettings},
+    error::{Error, Kind, Result, code_of, query_protocol_refusal},
+    messages::content::is_trace_header,
+    metrics,
+    signature::Authorization,
+};
+
+/// The SQS protocol on one port.
+pub struct Frontend {
+    local: LocalQueues,
+    authenticator: Authenticator,
+    settings: SqsSettings,
+}
+
+/// A request whose body may be read.
+pub struct Admitted {
+    /// The client. Its signature is not verified yet.
+    pub caller: Caller,
+    /// What it requests.
+    pub action: Action,
+    /// The secret and the time of the signature; `None` if the port trusts the client.
+    signing: Option<(String, SystemTime)>,
+}
+
+impl Frontend {
+    /// Serves the queues of `local` and of the other groups.
+    pub fn new(local: LocalQueues, authenticator: Authenticator, settings: SqsSettings) -> Self {
+        Self {
+            local,
+            authenticator,
+            settings,
+        }
+    }
+
+    /// Checks everything that does not depend on the body. An error is a response for [`Self::finish`].
+    pub async fn admit(
+        &self,
+        address: SocketAddr,
+        request: &Parts,
+    ) -> Result<Admitted, Box<RawResponse>> {
+        if request.method != Method::POST || !request.headers.contains_key(TARGET_HEADER) {
+            return Err(Box::new(query_protocol_refusal()));
+        }
+        let admitted = self.authenticate(address, &request.headers).await;
+        admitted.map_err(|error| Box::new(error.into_internal_response()))
+    }
+
+    async fn authenticate(&self, address: SocketAddr, headers: &HeaderMap) -> Result<Admitted> {
+        let action = Action::of_headers(headers);
+        let action = action.ok_or_else(|| {
+            Kind::InvalidAction.error("X-Amz-Target does not name an action of SQS")
+        })?;
+        let authorization = Authorization::parse(headers);
+        let key_id = authorization.as_ref().ok().map(|it| it.key_id);
+        let caller = self
+            .authenticator
+            .authenticate_key(address, headers, key_id)
+            .await?;
+        if caller.is_known() && !caller.has_token() {
+            return Ok(Admitted {
+                caller,
+                action,
+                signing: None,
+            });
+        }
+        let signing = authorization.and_then(|authorization| {
+            let secret = caller.secret_of(authorization.key_id);
+            let secret = secret.map_err(|why| {
+                Kind::InvalidClientTokenId.error(format!("invalid access key ID: {why}"))
+            })?;
+            Ok((
+                secret,
+                authorization.check_head(headers, SystemTime::now())?,
+            ))
+        });
+        let signing = signing.inspect_err(|error| caller.log_refusal(error.code()))?;
+        Ok(Admitted {
+            caller,
+            action,
+            signing: Some(signing),
+        })
+    }
+
+    /// Executes a request, and returns a response for [`Self::finish`]. Dropping the future cancels a long poll.
+    pub async fn call(
+        &self,
+        admitted: &Admitted,
+        request: &Parts,
+        body: &Bytes,
+        is_tls: bool,
+    ) -> RawResponse {
+        let called = self
+            .verify_and_execute(admitted, request, body, is_tls)
+            .await;
+        called.unwrap_or_else(Error::into_internal_response)
+    }
+
+    async fn verify_and_execute(
+        &self,
+        admitted: &Admitted,
+        request: &Parts,
+        body: &Bytes,
+        is_tls: bool,
+    ) -> Result<RawResponse> {
+        let (caller, headers) = (&admitted.caller, &request.headers);
+        if let Some((secret, date)) = &admitted.signing {
+            let verified = Authorization::parse(headers)?.verify(request, body, secret, *date);
+            verified.inspect_err(|error| caller.log_refusal(error.code()))?;
+        }
+        // The key may be revoked while the body arrives or the request waits.
+        let check_key = || Box::pin(self.authenticate((caller.address(), 0).into(), headers));
+        if caller.is_stale() {
+            check_key().await?;
+        }
+        let trace = headers
+            .get("x-amzn-trace-id")
+            .and_then(|value| value.to_str().ok());
+        let cx = Context {
+            local: &self.local,
+            caller,
+            action: admitted.action,
+            endpoint: self.endpoint(headers, is_tls),
+            trace: trace
+                .filter(|trace| is_trace_header(trace))
+                .map(str::to_owned),
+        };
+        if cx.action != Action::ReceiveMessage {
+            return Ok(dispatch::route(&cx, body).await);
+        }
+        // Whether it waits depends on its queue, which may be in another group.
+        let _connection = caller
+            .may_wait()
+            .then(|| self.local.reserve_connection(caller))
+            .transpose()?;
+        let revoked = async {
+            loop {
+                sleep(VERIFY_INTERVAL).await;
+                if let Err(error) = check_key().await {
+                    return error;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            response = dispatch::route(&cx, body) => Ok(response),
+            error = revoked, if caller.has_token() => Err(error),
+        }
+    }
+
+    /// Some SDKs connect to the queue URL, so it must lead through the client's load balancer.
+    fn endpoint(&self, headers: &HeaderMap, is_tls: bool) -> Endpoint {
+        let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        let base = self.settings.url.clone().unwrap_or_else(|| {
+            let is_secure =
+                text("x-forwarded-proto").map_or(is_tls, |scheme| scheme.starts_with("https"));
+            // A list repeats the host for each queue.
+            let host = text("host")
+                .filter(|host| host.len() <= 260)
+                .unwrap_or("localhost");
+            format!("{}://{host}", if is_secure { "https" } else { "http" })
+        });
+        Endpoint {
+            base,
+            region: self.settings.region.clone(),
+            account: self.settings.account.clone(),
+        }
+    }
+
+    /// Translates a `Problem` into an SQS error, adds the request ID, and counts the request.
+    pub fn finish(request: &HeaderMap, mut response: RawResponse) -> RawResponse {
+        let action = Action::of_headers(request);
+        let content_type = response.headers().get(header::CONTENT_TYPE);
+        if content_type.is_some_and(|it| it == "application/problem+json") {
+            let problem =
+                serde_json::from_slice(response.body()).unwrap_or_else(|_| Problem::unexpected());
+            response = translate(action, problem).render();
+        }
+        metrics::count(
+            action.map_or("unknown", Action::name),
+            code_of(&response).unwrap_or("ok"),
+        );
+        if let Ok(id) = HeaderValue::try_from(format!("{:032x}", rand::random::<u128>())) {
+            response.headers_mut().insert("x-amzn-requestid", id);
+        }
+        response
+    }
+}
+
+fn translate(action: Option<Action>, problem: Problem) -> Error {
+    use Action::{
+        CancelMessageMoveTask, CreateQueue, ListMessageMoveTasks, SendMessageBatch,
+        StartMessageMoveTask,
+    };
+
+    let kind = match (problem.code(), action) {
+        // Its name is being assigned to another group.
+        (Code::QueueNotFound, Some(CreateQueue)) => Kind::ServiceUnavailable,
+        (
+            Code::QueueNotFound,
+            Some(StartMessageMoveTask | ListMessageMoveTasks | CancelMessageMoveTask),
+        ) => Kind::ResourceNotFoundException,
+        (Code::TooLarge, Some(SendMessageBatch)) => Kind::BatchRequestTooLong,
+        _ => return Error::Service(problem),
+    };
+    kind.error(problem.reason())
+}

@@ -1,0 +1,93 @@
+//! The encoding of requests and responses.
+
+use std::ops::RangeInclusive;
+
+use http::{HeaderValue, header};
+use serde::{Serialize, de::DeserializeOwned};
+use trellis_api::RawResponse;
+
+use crate::error::{Kind, Result, invalid, missing};
+
+/// Far more than a valid request has. Each value takes many times its encoded size in memory.
+const VALUES_MAX: usize = 5_000;
+
+/// The response of an action that returns nothing.
+#[derive(Serialize)]
+pub(crate) struct Empty {}
+
+pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    let body = match body.trim_ascii() {
+        b"" => b"{}",
+        body => body,
+    };
+    if !body.starts_with(b"{") {
+        return Err(Kind::SerializationException.error("the request must be a JSON object"));
+    }
+    if body.len() > 2 * VALUES_MAX && count_values(body) > VALUES_MAX {
+        return Err(invalid(format!(
+            "the request has more than {VALUES_MAX} JSON values"
+        )));
+    }
+    serde_json::from_slice(body).map_err(|error| {
+        let text = error.to_string();
+        if let Some(field) = text
+            .strip_prefix("missing field `")
+            .and_then(|rest| rest.split('`').next())
+        {
+            missing(field)
+        } else if text.starts_with("unknown field") {
+            invalid(text)
+        } else if text.starts_with("lone leading surrogate")
+            || text.starts_with("unexpected end of hex escape")
+        {
+            Kind::InvalidMessageContents.error("the request contains an unpaired surrogate")
+        } else {
+            Kind::SerializationException.error(text)
+        }
+    })
+}
+
+/// Counts the commas outside of strings.
+fn count_values(json: &[u8]) -> usize {
+    let (mut count, mut in_string, mut bytes) = (0, false, json.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => drop(bytes.next()),
+            b'"' => in_string = !in_string,
+            b',' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+pub(crate) fn response(body: &impl Serialize) -> RawResponse {
+    // No response has a map with keys other than strings, so this cannot fail.
+    let mut response = RawResponse::new(serde_json::to_vec(body).unwrap_or_default().into());
+    let content_type = HeaderValue::from_static("application/x-amz-json-1.0");
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, content_type);
+    response
+}
+
+/// Checks the range of an optional parameter.
+pub(crate) fn within(
+    name: &str,
+    value: Option<i64>,
+    allowed: RangeInclusive<u32>,
+) -> Result<Option<u32>> {
+    let check = |value: i64| {
+        let checked = u32::try_from(value)
+            .ok()
+            .filter(|value| allowed.contains(value));
+        checked.ok_or_else(|| {
+            invalid(format!(
+                "{name} is {value}; expected {} to {}",
+                allowed.start(),
+                allowed.end()
+            ))
+        })
+    };
+    value.map(check).transpose()
+}

@@ -1,0 +1,23 @@
+//! Layer 7: the JSON protocol of Amazon SQS, on top of the service layer. It has no sockets: `trellis_http` passes it
+//! the requests of the API port. See docs/sqs.md and docs/adr/0020.
+
+mod action;
+mod context;
+mod dispatch;
+mod endpoint;
+mod error;
+mod frontend;
+mod json;
+mod messages;
+mod metrics;
+mod moves;
+mod peer;
+mod queues;
+mod signature;
+
+pub use action::{Action, is_request};
+pub use endpoint::SqsSettings;
+pub use frontend::{Admitted, Frontend};
+pub use metrics::request_counts;
+pub use moves::runner::run_move_tasks;
+pub use peer::PeerService;

@@ -1,0 +1,66 @@
+//! Message IDs, sequence numbers and receipt handles. All are derived from the job, so any node understands them.
+
+use crc32c::{crc32c, crc32c_append};
+use trellis_api::fields::{LeaseId, message_uuid};
+use trellis_service::{LocalQueues, hash};
+use trellis_types::{JobId, TubeName};
+
+use crate::error::{Kind, Result, invalid};
+
+/// The identifiers of one group. A restored cluster has other ones, so old receipt handles cannot settle its messages.
+#[derive(Clone, Copy)]
+pub(super) struct Ids {
+    cluster: u64,
+}
+
+impl Ids {
+    pub(super) fn of(local: &LocalQueues) -> Result<Self> {
+        let cluster = local.node()?.members().cluster().unwrap_or_default();
+        Ok(Self {
+            cluster: hash("sqs", cluster.as_bytes())[0],
+        })
+    }
+
+    pub(super) fn message_id(self, job: JobId) -> String {
+        message_uuid(self.cluster, job)
+    }
+
+    pub(super) fn receipt_handle(self, queue: &TubeName, lease: LeaseId) -> String {
+        let mut checksum = crc32c(queue.as_str().as_bytes());
+        for word in [self.cluster, lease.job.0, lease.attempt.into()] {
+            checksum = crc32c_append(checksum, &word.to_le_bytes());
+        }
+        format!("{}-{}-{checksum:08x}", lease.job, lease.attempt)
+    }
+
+    pub(super) fn parse_receipt_handle(self, queue: &TubeName, handle: &str) -> Result<LeaseId> {
+        let parse = || {
+            let mut parts = handle.split('-');
+            Some(LeaseId {
+                job: JobId(parts.next()?.parse().ok()?),
+                attempt: parts.next()?.parse().ok()?,
+            })
+        };
+        let lease = parse().filter(|lease| self.receipt_handle(queue, *lease) == handle);
+        lease.ok_or_else(|| {
+            Kind::ReceiptHandleIsInvalid.error(format!(
+                "{handle:?} is not a receipt handle of the queue {queue}"
+            ))
+        })
+    }
+}
+
+/// It has twenty digits, as on AWS, so it also sorts as text.
+pub(super) fn sequence_number(job: JobId) -> String {
+    format!("1{:019}", job.0)
+}
+
+/// Checks a group ID, deduplication ID or attempt ID.
+pub(super) fn check_token(parameter: &str, token: &str) -> Result<()> {
+    match (1..=128).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => Ok(()),
+        false => Err(invalid(format!(
+            "{parameter} must have 1 to 128 ASCII letters, digits or punctuation marks"
+        ))),
+    }
+}

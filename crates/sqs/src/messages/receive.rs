@@ -1,0 +1,294 @@
+//! `ReceiveMessage`
+
+use std::collections::BTreeMap;
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde::{Deserialize, Serialize};
+use trellis_api::{
+    RawResponse,
+    attributes::{MessageAttribute, SqsMetadata},
+    fields::LeaseId,
+    tokens::Access,
+};
+use trellis_push::Kind as ConsumerKind;
+use trellis_queue::{
+    Protocol,
+    managed::{End, MessageView, Pull, Request},
+};
+use trellis_service::{
+    Calendar, LeaseGuard, Leased, LeasedMessage, check_consumer, hash, lease, settle,
+};
+use trellis_types::Seconds;
+
+use super::{
+    content::{self, AttributeValue, TRACE_HEADER},
+    ids::{Ids, check_token, sequence_number},
+    send::content_dedup_id,
+    settle::end_after,
+};
+use crate::{
+    context::Context,
+    error::Result,
+    json::{self, within},
+    queues::{
+        lookup,
+        read::NumberedNames,
+        settings::{Settings, VISIBILITY_SECONDS_MAX, WAIT_SECONDS_MAX},
+    },
+};
+
+const MESSAGES_MAX: u32 = 10;
+/// With a visibility timeout of 0, messages are leased only while their bodies are read.
+const READ_LEASE: Seconds = Seconds(30);
+/// Marks a body that SQS cannot carry as it is.
+const ENCODING_ATTRIBUTE: &str = "Trellis.Encoding";
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct ReceiveMessage {
+    queue_url: String,
+    #[serde(default)]
+    attribute_names: Vec<String>,
+    #[serde(default)]
+    message_system_attribute_names: Vec<String>,
+    #[serde(default)]
+    message_attribute_names: Vec<String>,
+    max_number_of_messages: Option<i64>,
+    visibility_timeout: Option<i64>,
+    wait_time_seconds: Option<i64>,
+    receive_request_attempt_id: Option<String>,
+    #[serde(flatten)]
+    others: NumberedNames,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Received {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    messages: Vec<Message>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Message {
+    message_id: String,
+    receipt_handle: String,
+    #[serde(rename = "MD5OfBody")]
+    body_md5: String,
+    body: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    attributes: BTreeMap<&'static str, String>,
+    #[serde(
+        rename = "MD5OfMessageAttributes",
+        skip_serializing_if = "Option::is_none"
+    )]
+    attributes_md5: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    message_attributes: BTreeMap<String, AttributeValue>,
+}
+
+pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result<RawResponse> {
+    let name = cx.queue_name(&request.queue_url, Access::Consume)?;
+    let mut system_names = [
+        request.attribute_names,
+        request.message_system_attribute_names,
+    ]
+    .concat();
+    request.others.append_to(&mut system_names)?;
+    let max = within(
+        "MaxNumberOfMessages",
+        request.max_number_of_messages,
+        1..=MESSAGES_MAX,
+    )?;
+    let visibility = within(
+        "VisibilityTimeout",
+        request.visibility_timeout,
+        0..=VISIBILITY_SECONDS_MAX,
+    )?;
+    let wait = within(
+        "WaitTimeSeconds",
+        request.wait_time_seconds,
+        0..=WAIT_SECONDS_MAX,
+    )?;
+    let queue = lookup::settings(cx.local, &name).await?;
+    check_consumer(cx.local, &name, ConsumerKind::Pull).await?;
+    let visibility = visibility.unwrap_or(queue.visibility_s());
+    let attempt_id = request
+        .receive_request_attempt_id
+        .filter(|_| queue.is_fifo());
+    let pull = Pull {
+        tube: name,
+        max: max.unwrap_or(1),
+        bytes_max: cx.local.pulled_bytes_max(),
+        // Always given, because a beanstalkd job has its own time to run.
+        timeout: Some(if visibility == 0 {
+            READ_LEASE
+        } else {
+            Seconds(visibility)
+        }),
+        wait: Some(Seconds(wait.unwrap_or(queue.sqs.wait_s))),
+        lease: true,
+        request: attempt_id.map(|id| request_id(cx, &id)).transpose()?,
+        only: None,
+        runs: queue.is_fifo(),
+        worker: Some(cx.caller.as_worker(Protocol::Sqs)),
+    };
+    let ids = Ids::of(cx.local)?;
+    let leased = lease(cx.local, cx.caller, pull).await?;
+    // A repeated request starts the visibility timeout again.
+    if visibility == 0 || leased.replayed {
+        end_all(cx, &queue, &leased, end_after(visibility)).await;
+    }
+    let renderer = Renderer {
+        cx,
+        queue: &queue,
+        ids,
+        calendar: Calendar::at(leased.now),
+        system_names,
+        attribute_names: request.message_attribute_names,
+    };
+    let messages = leased
+        .messages
+        .into_iter()
+        .map(|message| renderer.message(message))
+        .collect();
+    Ok(json::response(&Received { messages }).map(|body| leased.permit.attach(body)))
+}
+
+fn request_id(cx: &Context<'_>, attempt_id: &str) -> Result<Request> {
+    check_token("ReceiveRequestAttemptId", attempt_id)?;
+    let scoped = format!("{} {attempt_id}", cx.caller.identity().unwrap_or_default());
+    Ok(Request {
+        hash: hash("sqs receive", scoped.as_bytes()),
+        scoped: None,
+        fingerprint: 0,
+    })
+}
+
+/// If this fails, the client still gets the messages, and their leases expire without counting as failures.
+async fn end_all(cx: &Context<'_>, queue: &Settings, leased: &Leased, end: End) {
+    let items: Vec<_> = leased
+        .messages
+        .iter()
+        .map(|it| (lease_of(&it.view), end.clone()))
+        .collect();
+    let guard = LeaseGuard::new(cx.local, !items.is_empty());
+    if !items.is_empty() && settle(cx.local, &queue.name, items).await.is_ok() {
+        guard.disarm();
+    }
+}
+
+fn lease_of(view: &MessageView) -> LeaseId {
+    LeaseId {
+        job: view.job,
+        attempt: view.attempt,
+    }
+}
+
+struct Renderer<'a> {
+    cx: &'a Context<'a>,
+    queue: &'a Settings,
+    ids: Ids,
+    calendar: Calendar,
+    system_names: Vec<String>,
+    attribute_names: Vec<String>,
+}
+
+impl Renderer<'_> {
+    fn message(&self, leased: LeasedMessage) -> Message {
+        let mut metadata = SqsMetadata::from_trailer(&leased.trailer);
+        let mut attributes = std::mem::take(&mut metadata.attributes);
+        attributes.retain(|name, _| {
+            self.attribute_names
+                .iter()
+                .any(|pattern| matches(pattern, name))
+        });
+        let (body, encoding) = match std::str::from_utf8(&leased.body) {
+            Ok("") => (" ".to_owned(), Some("empty")),
+            Ok(text) if content::is_text(text) => (text.to_owned(), None),
+            _ => (STANDARD.encode(&leased.body), Some("base64")),
+        };
+        if let Some(encoding) = encoding {
+            let marker = MessageAttribute {
+                data_type: "String".to_owned(),
+                value: encoding.to_owned(),
+            };
+            attributes.insert(ENCODING_ATTRIBUTE.to_owned(), marker);
+        }
+        Message {
+            message_id: self.ids.message_id(leased.view.job),
+            receipt_handle: self
+                .ids
+                .receipt_handle(&self.queue.name, lease_of(&leased.view)),
+            body_md5: content::md5_of_body(&body),
+            body,
+            attributes: self.system_attributes(&leased, metadata),
+            attributes_md5: content::md5_of_attributes(&attributes),
+            message_attributes: attributes
+                .into_iter()
+                .map(|(name, value)| (name, value.into()))
+                .collect(),
+        }
+    }
+
+    fn system_attributes(
+        &self,
+        leased: &LeasedMessage,
+        metadata: SqsMetadata,
+    ) -> BTreeMap<&'static str, String> {
+        let (view, endpoint, is_fifo) = (&leased.view, &self.cx.endpoint, self.queue.is_fifo());
+        // The attempt number would include deliveries that the cluster interrupted, and those before a redrive.
+        let source = view
+            .death
+            .as_ref()
+            .filter(|death| death.queue != view.queue);
+        let earlier = u64::from(view.failures) + source.map_or(0, |death| death.failures.into());
+        let first = view.first_delivered.filter(|_| earlier > 0).or(view.since);
+        let time = |at| self.calendar.unix_ms(at).to_string();
+        let mut found = BTreeMap::new();
+        let mut add = |name: &'static str, value: &dyn Fn() -> Option<String>| {
+            if self
+                .system_names
+                .iter()
+                .any(|wanted| wanted == name || wanted == "All")
+            {
+                found.extend(value().map(|value| (name, value)));
+            }
+        };
+        add("ApproximateFirstReceiveTimestamp", &|| first.map(time));
+        add("ApproximateReceiveCount", &|| {
+            Some((earlier + 1).to_string())
+        });
+        add("DeadLetterQueueSourceArn", &|| {
+            source.map(|death| endpoint.arn(&death.queue))
+        });
+        add("SenderId", &|| Some(endpoint.account.clone()));
+        add("SentTimestamp", &|| Some(time(view.created)));
+        add(TRACE_HEADER, &|| metadata.trace_header.clone());
+        // FIFO clients require a group, also for a message that another protocol sent without a key.
+        add("MessageGroupId", &|| {
+            view.key
+                .clone()
+                .or_else(|| is_fifo.then(|| self.ids.message_id(view.job)))
+        });
+        if is_fifo {
+            add("SequenceNumber", &|| Some(sequence_number(view.job)));
+            add("MessageDeduplicationId", &|| {
+                Some(
+                    metadata
+                        .dedup_id
+                        .clone()
+                        .unwrap_or_else(|| content_dedup_id(&leased.body)),
+                )
+            });
+        }
+        found
+    }
+}
+
+fn matches(pattern: &str, name: &str) -> bool {
+    match pattern.strip_suffix(".*") {
+        Some(prefix) => name.starts_with(prefix),
+        None => pattern == name || pattern == "All" || pattern == "*",
+    }
+}

@@ -1,0 +1,173 @@
+//! Carries out move tasks on the leader. Each step is safe to repeat, so two leaders at once do no harm.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep, sleep_until},
+};
+use trellis_api::{Code, Problem};
+use trellis_queue::{
+    Machine,
+    managed::{Action, DocumentKind},
+};
+use trellis_service::{LocalQueues, Selection, act_on_selection};
+use trellis_types::{TubeName, limits};
+
+use super::task::{Status, Task, Tasks};
+use crate::error::Result;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs for as long as the process does.
+pub async fn run_move_tasks(local: LocalQueues) {
+    let mut workers: BTreeMap<TubeName, JoinHandle<()>> = BTreeMap::new();
+    // The versions of the documents that have no running task, which need not be parsed again.
+    let mut idle = BTreeMap::new();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        workers.retain(|_, worker| !worker.is_finished());
+        if !leads(&local) {
+            continue;
+        }
+        let pending = local.read_local(|replica| pending_work(replica.machine, &mut idle));
+        for (queue, work) in pending.unwrap_or_default() {
+            workers
+                .entry(queue.clone())
+                .or_insert_with(|| tokio::spawn(perform(local.clone(), queue, work)));
+        }
+    }
+}
+
+fn leads(local: &LocalQueues) -> bool {
+    local.node().is_ok_and(|node| node.core().leads())
+}
+
+enum Work {
+    Run,
+    /// The document of this version has outlived its queue.
+    Remove(u64),
+}
+
+fn pending_work(
+    machine: &Machine,
+    idle: &mut BTreeMap<TubeName, (u64, u64)>,
+) -> Vec<(TubeName, Work)> {
+    let mut pending = Vec::new();
+    let known = std::mem::take(idle);
+    for document in machine.documents(DocumentKind::Task) {
+        let Ok(queue) = TubeName::parse(document.name.as_bytes()) else {
+            continue;
+        };
+        let versions = (
+            document.version,
+            machine.settings(&queue).map_or(0, |(it, _)| it.version),
+        );
+        if known.get(&queue) != Some(&versions) {
+            match Tasks::read(machine, &queue)
+                .and_then(|(it, _)| it.tasks.first().map(Task::is_running))
+            {
+                Some(false) => {}
+                Some(true) => {
+                    pending.push((queue, Work::Run));
+                    continue;
+                }
+                None => {
+                    pending.push((queue, Work::Remove(document.version)));
+                    continue;
+                }
+            }
+        }
+        idle.insert(queue, versions);
+    }
+    pending
+}
+
+/// After an error, the next poll starts the work again.
+async fn perform(local: LocalQueues, queue: TubeName, work: Work) {
+    let result = match work {
+        Work::Run => run(&local, &queue).await,
+        Work::Remove(version) => local
+            .replace_document(DocumentKind::Task, queue.as_str(), version, None)
+            .await
+            .map_err(Into::into),
+    };
+    if let Err(error) = result {
+        tracing::debug!(%queue, ?error, "a move task was interrupted");
+    }
+}
+
+async fn run(local: &LocalQueues, queue: &TubeName) -> Result<()> {
+    while leads(local) {
+        let start = Instant::now();
+        let Some(task) = Tasks::current(local, queue)
+            .await?
+            .0
+            .tasks
+            .into_iter()
+            .next()
+        else {
+            break;
+        };
+        let Status::Running(selection) = task.status else {
+            break;
+        };
+        let action = task.destination.map_or(Action::Redrive, Action::Move);
+        let limit = task.rate.map_or(limits::ACTED_ON_MAX as u64, u64::from);
+        let (moved, status) = step(local, selection, &action, limit).await?;
+        Tasks::update(local, queue, |tasks| {
+            if let Some(stored) = tasks.iter_mut().find(|stored| stored.id == task.id) {
+                stored.moved += moved;
+                // It may have been cancelled meanwhile.
+                if stored.is_running() {
+                    stored.status = status.clone();
+                }
+            }
+            Ok(())
+        })
+        .await?;
+        if task.rate.is_some() && moved > 0 {
+            sleep_until(start + Duration::from_secs(1)).await;
+        }
+    }
+    Ok(())
+}
+
+/// Moves up to `limit` messages. Returns their number and the new status.
+async fn step(
+    local: &LocalQueues,
+    mut selection: Box<Selection>,
+    action: &Action,
+    limit: u64,
+) -> Result<(u64, Status), Problem> {
+    if selection.left() == 0 {
+        let reason = "some messages remain, because they have no source queue, or it was deleted or closed: specify a DestinationArn";
+        return Ok(
+            match selection.has_remainder(local).await? && *action == Action::Redrive {
+                true => (0, Status::Failed(reason.to_owned())),
+                false => (0, Status::Completed),
+            },
+        );
+    }
+    // Otherwise a plain tube of that name would receive the messages.
+    if let Action::Move(to) = action
+        && !local.read_local(|replica| replica.machine.is_queue(to))?
+    {
+        return Ok((
+            0,
+            Status::Failed(format!("the destination queue {to} was deleted")),
+        ));
+    }
+    match act_on_selection(local, &mut selection, action, limit).await {
+        Ok(moved) => Ok((moved, Status::Running(selection))),
+        Err(problem)
+            if matches!(
+                problem.code(),
+                Code::QueueNotFound | Code::QueueClosed | Code::QueueFull | Code::MemoryFull
+            ) =>
+        {
+            Ok((0, Status::Failed(problem.reason().to_owned())))
+        }
+        Err(problem) => Err(problem),
+    }
+}

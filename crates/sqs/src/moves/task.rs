@@ -1,0 +1,117 @@
+//! The document with a queue's tasks. The field names are a stored format.
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use serde::{Deserialize, Serialize};
+use trellis_api::{Code, Problem};
+use trellis_queue::{Machine, managed::DocumentKind};
+use trellis_service::{LocalQueues, Selection};
+use trellis_types::TubeName;
+
+use crate::error::{Kind, Result};
+
+const KEPT_MAX: usize = 10;
+const ATTEMPTS_MAX: usize = 10;
+
+/// The document has the name of the queue.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Tasks {
+    /// The salt of the queue. A queue that is created again does not inherit the tasks.
+    pub(super) salt: u64,
+    /// Newest first. Only the first can be running.
+    pub(super) tasks: Vec<Task>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Task {
+    pub(super) id: u64,
+    /// Milliseconds since 1970.
+    pub(super) started: u64,
+    /// `None` returns each message to its source.
+    pub(super) destination: Option<TubeName>,
+    /// Messages per second.
+    pub(super) rate: Option<u32>,
+    pub(super) to_move: u64,
+    pub(super) moved: u64,
+    pub(super) status: Status,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Status {
+    /// The selection excludes later messages, so repeating a step after a failover moves nothing twice.
+    Running(Box<Selection>),
+    Completed,
+    Cancelled,
+    Failed(String),
+}
+
+impl Task {
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self.status, Status::Running(_))
+    }
+}
+
+impl Tasks {
+    /// The tasks of a queue and the version of their document; `None` if the queue does not exist.
+    pub(super) fn read(machine: &Machine, queue: &TubeName) -> Option<(Self, u64)> {
+        let salt = machine
+            .settings(queue)
+            .filter(|(it, _)| !it.deleting)?
+            .0
+            .salt;
+        let document = machine.document(DocumentKind::Task, queue.as_str());
+        let stored = document.and_then(|it| serde_json::from_slice::<Self>(&it.value).ok());
+        let tasks = stored.filter(|it| it.salt == salt).unwrap_or(Self {
+            salt,
+            tasks: Vec::new(),
+        });
+        Some((tasks, document.map_or(0, |it| it.version)))
+    }
+
+    /// As [`Self::read`], linearizably.
+    pub(super) async fn current(local: &LocalQueues, queue: &TubeName) -> Result<(Self, u64)> {
+        let name = queue.clone();
+        let found = local
+            .read_linearizable(move |replica| Self::read(replica.machine, &name))
+            .await?;
+        found.ok_or_else(|| Problem::no_queue(queue.as_str()).into())
+    }
+
+    /// Reads, modifies and writes the tasks of a queue. Retries after a concurrent change.
+    pub(super) async fn update<T>(
+        local: &LocalQueues,
+        queue: &TubeName,
+        modify: impl Fn(&mut Vec<Task>) -> Result<T>,
+    ) -> Result<T> {
+        for _ in 0..ATTEMPTS_MAX {
+            let (mut document, version) = Self::current(local, queue).await?;
+            let result = modify(&mut document.tasks)?;
+            document.tasks.truncate(KEPT_MAX);
+            let value = serde_json::to_vec(&document).map_err(|_| Problem::unexpected())?;
+            match local
+                .replace_document(
+                    DocumentKind::Task,
+                    queue.as_str(),
+                    version,
+                    Some(value.into()),
+                )
+                .await
+            {
+                Err(problem) if problem.code() == Code::Conflict => {}
+                written => return Ok(written.map(|()| result)?),
+            }
+        }
+        Err(Kind::ServiceUnavailable.error("the task is changing too quickly: retry the request"))
+    }
+}
+
+/// A handle has the name of the queue, by which a cancellation finds its group.
+pub(super) fn handle(queue: &TubeName, id: u64) -> String {
+    URL_SAFE_NO_PAD.encode(format!("{id} {queue}"))
+}
+
+pub(crate) fn parse_handle(handle: &str) -> Option<(TubeName, u64)> {
+    let text = String::from_utf8(URL_SAFE_NO_PAD.decode(handle).ok()?).ok()?;
+    let (id, queue) = text.split_once(' ')?;
+    Some((TubeName::parse(queue.as_bytes()).ok()?, id.parse().ok()?))
+}

@@ -1,0 +1,175 @@
+//! Converts between queue attributes and settings.
+
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
+use trellis_types::Seconds;
+
+use super::{
+    redrive,
+    settings::{
+        DELAY_SECONDS_MAX, Draft, MESSAGE_BYTES_MAX, Settings, VISIBILITY_SECONDS_MAX,
+        WAIT_SECONDS_MAX,
+    },
+};
+use crate::{
+    endpoint::Endpoint,
+    error::{Error, Kind, Result},
+};
+
+const RETENTION_SECONDS_MAX: u32 = 14 * 86_400;
+/// Known attributes that a queue need not have.
+pub(super) const OPTIONAL: [&str; 5] = [
+    "Policy",
+    "RedrivePolicy",
+    "RedriveAllowPolicy",
+    "KmsMasterKeyId",
+    "KmsDataKeyReusePeriodSeconds",
+];
+const SCOPES: [&str; 2] = ["queue", "messageGroup"];
+const THROUGHPUT_LIMITS: [&str; 2] = ["perQueue", "perMessageGroupId"];
+
+/// The attributes that a client can set.
+pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> BTreeMap<&'static str, String> {
+    let (sqs, retention) = (&settings.sqs, settings.policy.retention);
+    let mut all = BTreeMap::from([
+        ("DelaySeconds", sqs.delay_s.to_string()),
+        ("MaximumMessageSize", settings.bytes_max().to_string()),
+        (
+            "MessageRetentionPeriod",
+            retention
+                .map_or(RETENTION_SECONDS_MAX, |it| it.0)
+                .to_string(),
+        ),
+        ("ReceiveMessageWaitTimeSeconds", sqs.wait_s.to_string()),
+        ("SqsManagedSseEnabled", false.to_string()),
+        ("VisibilityTimeout", settings.visibility_s().to_string()),
+    ]);
+    all.extend(redrive::render(endpoint, settings).map(|policy| ("RedrivePolicy", policy)));
+    all.extend(
+        sqs.allow_policy
+            .clone()
+            .map(|policy| ("RedriveAllowPolicy", policy)),
+    );
+    if settings.is_fifo() {
+        all.extend([
+            ("FifoQueue", true.to_string()),
+            ("ContentBasedDeduplication", sqs.content_dedup.to_string()),
+            (
+                "DeduplicationScope",
+                SCOPES[usize::from(sqs.dedup_per_group)].to_owned(),
+            ),
+            (
+                "FifoThroughputLimit",
+                THROUGHPUT_LIMITS[usize::from(sqs.throughput_per_group)].to_owned(),
+            ),
+        ]);
+    }
+    all
+}
+
+pub(super) fn apply(
+    endpoint: &Endpoint,
+    draft: &mut Draft,
+    attributes: &BTreeMap<String, String>,
+) -> Result<()> {
+    for (name, value) in attributes {
+        set(endpoint, draft, Attribute { name, value })?;
+    }
+    match draft.settings.sqs.throughput_per_group && !draft.settings.sqs.dedup_per_group {
+        true => Err(Kind::InvalidAttributeValue.error(
+            "FifoThroughputLimit perMessageGroupId requires DeduplicationScope messageGroup",
+        )),
+        false => Ok(()),
+    }
+}
+
+fn set(endpoint: &Endpoint, draft: &mut Draft, attribute: Attribute<'_>) -> Result<()> {
+    let is_fifo = draft.settings.is_fifo();
+    let Settings { policy, sqs, .. } = &mut draft.settings;
+    let unsupported = |reason: &str| {
+        Err(Kind::UnsupportedOperation
+            .error(format!("{} is not supported: {reason}", attribute.name)))
+    };
+    match attribute.name {
+        "DelaySeconds" => sqs.delay_s = attribute.number(0..=DELAY_SECONDS_MAX)?,
+        "MaximumMessageSize" => sqs.bytes_max = Some(attribute.number(1_024..=MESSAGE_BYTES_MAX)?),
+        "MessageRetentionPeriod" => {
+            policy.retention = Some(Seconds(attribute.number(60..=RETENTION_SECONDS_MAX)?))
+        }
+        "ReceiveMessageWaitTimeSeconds" => sqs.wait_s = attribute.number(0..=WAIT_SECONDS_MAX)?,
+        "VisibilityTimeout" => {
+            let seconds = attribute.number(0..=VISIBILITY_SECONDS_MAX)?;
+            (policy.processing_timeout, sqs.zero_visibility) =
+                (Seconds(seconds.max(1)), seconds == 0);
+        }
+        "RedrivePolicy" => redrive::set_policy(endpoint, &mut draft.settings, attribute.value)?,
+        "RedriveAllowPolicy" => redrive::set_allow_policy(endpoint, draft, attribute.value)?,
+        "FifoQueue" if attribute.flag()? == is_fifo => {}
+        "FifoQueue" => return Err(Kind::InvalidAttributeName.error("FifoQueue cannot be changed")),
+        "ContentBasedDeduplication" if is_fifo => sqs.content_dedup = attribute.flag()?,
+        "DeduplicationScope" if is_fifo => sqs.dedup_per_group = attribute.is_second_of(SCOPES)?,
+        "FifoThroughputLimit" if is_fifo => {
+            sqs.throughput_per_group = attribute.is_second_of(THROUGHPUT_LIMITS)?
+        }
+        // Tools send these defaults unasked.
+        "Policy" | "KmsMasterKeyId" if attribute.value.is_empty() => {}
+        "SqsManagedSseEnabled" if !attribute.flag()? => {}
+        "KmsDataKeyReusePeriodSeconds" if attribute.number(60..=86_400)? == 300 => {}
+        "Policy" => {
+            return unsupported(
+                "Trellis has no IAM policies; each access key has its own permissions",
+            );
+        }
+        "KmsMasterKeyId" | "SqsManagedSseEnabled" | "KmsDataKeyReusePeriodSeconds" => {
+            return unsupported(
+                "Trellis does not encrypt stored messages; use an encrypted volume",
+            );
+        }
+        name => return Err(unknown(name, is_fifo)),
+    }
+    Ok(())
+}
+
+pub(super) fn unknown(name: &str, is_fifo: bool) -> Error {
+    let kind = if is_fifo { "FIFO" } else { "standard" };
+    Kind::InvalidAttributeName.error(format!(
+        "Unknown Attribute {name}: this action does not accept it for a {kind} queue"
+    ))
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Attribute<'a> {
+    pub(super) name: &'a str,
+    pub(super) value: &'a str,
+}
+
+impl Attribute<'_> {
+    fn number(self, allowed: RangeInclusive<u32>) -> Result<u32> {
+        let number = self
+            .value
+            .parse()
+            .ok()
+            .filter(|number| allowed.contains(number));
+        number.ok_or_else(|| self.invalid(&format!("{} to {}", allowed.start(), allowed.end())))
+    }
+
+    pub(super) fn flag(self) -> Result<bool> {
+        self.is_second_of(["false", "true"])
+    }
+
+    fn is_second_of(self, words: [&str; 2]) -> Result<bool> {
+        let position = words
+            .iter()
+            .position(|word| word.eq_ignore_ascii_case(self.value));
+        position
+            .map(|position| position == 1)
+            .ok_or_else(|| self.invalid(&words.join(" or ")))
+    }
+
+    fn invalid(self, expected: &str) -> Error {
+        Kind::InvalidAttributeValue.error(format!(
+            "{} is {:?}; expected {expected}",
+            self.name, self.value
+        ))
+    }
+}

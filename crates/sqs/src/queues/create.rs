@@ -1,0 +1,165 @@
+//! `CreateQueue`
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use trellis_api::{Code, tokens::Access};
+use trellis_queue::managed::{Exhausted, ManagedView, PerKey, Policy, SetQueue};
+use trellis_types::{Seconds, TubeName};
+
+use super::{
+    attributes::{self, Attribute},
+    lookup,
+    read::QueueUrl,
+    redrive,
+    settings::{Draft, FIFO_SUFFIX},
+};
+use crate::{
+    context::Context,
+    error::{Error, Kind, Result, invalid},
+};
+
+const NAME_BYTES_MAX: usize = 80;
+const RETENTION_DEFAULT: Seconds = Seconds(4 * 86_400);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub(crate) struct CreateQueue {
+    queue_name: String,
+    #[serde(default)]
+    attributes: BTreeMap<String, String>,
+    #[serde(default, rename = "tags")]
+    tags: BTreeMap<String, String>,
+}
+
+pub(crate) async fn create(cx: &Context<'_>, request: CreateQueue) -> Result<QueueUrl> {
+    let name = parse_name(&request.queue_name)?;
+    cx.check_visible(&name)?;
+    lookup::check_level(cx.local).await?;
+    // Workers that start together all create their queue, so a conflict is no error.
+    for _ in 0..2 {
+        let view = cx.local.queue(&name).await?.0;
+        let has_jobs = view
+            .as_ref()
+            .is_some_and(|it| it.ready + it.delayed + it.in_flight + it.buried > 0);
+        let result = match view.and_then(|view| view.managed) {
+            Some(existing) => compare(cx, &request, &name, existing),
+            None => insert(cx, &request, &name, has_jobs).await,
+        };
+        if !matches!(&result, Err(Error::Service(problem)) if problem.code() == Code::Conflict) {
+            return result.map(|()| QueueUrl::new(cx, &name));
+        }
+    }
+    Err(Kind::ServiceUnavailable
+        .error("the queue is being created and deleted concurrently: retry the request"))
+}
+
+fn parse_name(name: &str) -> Result<TubeName> {
+    let stem = name.strip_suffix(FIFO_SUFFIX).unwrap_or(name);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    let is_valid = name.len() <= NAME_BYTES_MAX && !stem.is_empty() && stem.bytes().all(is_allowed);
+    let parsed = TubeName::parse(name.as_bytes()).ok().filter(|_| is_valid);
+    parsed.ok_or_else(|| {
+        invalid(format!(
+            "a queue name has 1 to {NAME_BYTES_MAX} letters, digits, hyphens or underscores, including the suffix {FIFO_SUFFIX} of a \
+             FIFO queue, and does not start with a hyphen"
+        ))
+    })
+}
+
+impl CreateQueue {
+    fn is_fifo(&self) -> Result<Option<bool>> {
+        let value = self.attributes.get_key_value("FifoQueue");
+        value
+            .map(|(name, value)| Attribute { name, value }.flag())
+            .transpose()
+    }
+}
+
+/// Only the attributes and tags that the request names must match.
+fn compare(
+    cx: &Context<'_>,
+    request: &CreateQueue,
+    name: &TubeName,
+    existing: ManagedView,
+) -> Result<()> {
+    if existing.deleting {
+        return Err(
+            Kind::QueueDeletedRecently.error("the queue is still being deleted: retry the request")
+        );
+    }
+    let differs = |what: &str| {
+        Kind::QueueNameExists.error(format!(
+            "the queue already exists with a different value for {what}"
+        ))
+    };
+    let existing = Draft::new(name, existing.policy, &existing.notes);
+    if request
+        .is_fifo()?
+        .is_some_and(|is_fifo| is_fifo != existing.settings.is_fifo())
+    {
+        return Err(differs("FifoQueue"));
+    }
+    let mut wanted = existing.clone();
+    attributes::apply(&cx.endpoint, &mut wanted, &request.attributes)?;
+    wanted.add_tags(&request.tags)?;
+    let [before, after] =
+        [&existing, &wanted].map(|draft| attributes::render(&cx.endpoint, &draft.settings));
+    match request
+        .attributes
+        .keys()
+        .find(|name| before.get(name.as_str()) != after.get(name.as_str()))
+    {
+        Some(attribute) => Err(differs(attribute)),
+        None if wanted.notes.tags != existing.notes.tags => Err(differs("a tag")),
+        None => Ok(()),
+    }
+}
+
+async fn insert(
+    cx: &Context<'_>,
+    request: &CreateQueue,
+    name: &TubeName,
+    has_jobs: bool,
+) -> Result<()> {
+    cx.check(Access::Admin, name)?;
+    let is_fifo = request.is_fifo()?.unwrap_or(false);
+    if is_fifo != name.as_str().ends_with(FIFO_SUFFIX) {
+        return Err(invalid(format!(
+            "the name must end with {FIFO_SUFFIX} if, and only if, FifoQueue is true"
+        )));
+    }
+    let policy = Policy {
+        max_retries: None,
+        retry_delay: Seconds(0),
+        exhausted: Some(Exhausted::Bury),
+        // A default must not delete the old jobs of a plain tube.
+        retention: (!has_jobs).then_some(RETENTION_DEFAULT),
+        per_key: PerKey {
+            concurrency: None,
+            ordered: is_fifo,
+            fair: true,
+        },
+        ..Policy::default()
+    };
+    let mut draft = Draft::new(name, policy, &[]);
+    attributes::apply(&cx.endpoint, &mut draft, &request.attributes)?;
+    draft.add_tags(&request.tags)?;
+    redrive::check_target(cx, None, &draft.settings)?;
+    let now = lookup::wall_ms(cx.local)? / 1_000;
+    (draft.settings.sqs.created, draft.settings.sqs.modified) = (now, now);
+    let (policy, notes) = draft.into_stored();
+    let set = SetQueue {
+        tube: name.clone(),
+        version: Some(0),
+        policy,
+        salt: rand::random(),
+        notes,
+    };
+    let subject = format!("{name} {:?}", request.attributes);
+    cx.audit(subject, async {
+        Ok(cx.local.execute(set).await.map(|_| None)?)
+    })
+    .await
+    .map(drop)
+}

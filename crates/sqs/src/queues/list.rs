@@ -1,0 +1,152 @@
+//! `ListQueues` and `ListDeadLetterSourceQueues`.
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use serde::{Deserialize, Serialize};
+use trellis_api::tokens::Access;
+use trellis_service::{GROUP_TIMEOUT, query_other_groups};
+use trellis_types::TubeName;
+
+use super::lookup;
+use crate::{
+    context::Context,
+    error::{Kind, Result, invalid},
+    json::within,
+};
+
+const RESULTS_MAX: u32 = 1_000;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub(crate) struct ListQueues {
+    queue_name_prefix: Option<String>,
+    next_token: Option<String>,
+    max_results: Option<i64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub(crate) struct ListSources {
+    queue_url: String,
+    next_token: Option<String>,
+    max_results: Option<i64>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged, rename_all_fields = "PascalCase")]
+pub(crate) enum List {
+    Queues {
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        queue_urls: Vec<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        next_token: Option<String>,
+    },
+    Sources {
+        #[serde(rename = "queueUrls")]
+        queue_urls: Vec<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        next_token: Option<String>,
+    },
+    /// The response to another group: all queues that the caller may see.
+    Names(Vec<String>),
+}
+
+pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List> {
+    let page = Page::new(request.next_token, request.max_results)?;
+    let own = cx.local.read_linearizable(|replica| {
+        let queues = replica
+            .machine
+            .queues()
+            .filter(|(_, queue)| !queue.deleting);
+        queues.map(|(name, _)| name.clone()).collect()
+    });
+    let mut names = visible(cx, own.await?);
+    if cx.caller.is_forwarded() {
+        return Ok(List::Names(names));
+    }
+    lookup::check_level(cx.local).await?;
+    let (members, raw) = (cx.local.node()?.members(), cx.to_forwarded());
+    for (group, found) in
+        query_other_groups::<Vec<String>>(members, cx.caller, &raw, GROUP_TIMEOUT).await
+    {
+        // A partial list would make tools believe that queues were deleted.
+        let unavailable = || {
+            Kind::ServiceUnavailable.error(format!(
+                "group {group} did not respond, or runs an earlier release"
+            ))
+        };
+        names.extend(found.ok_or_else(unavailable)?);
+    }
+    let prefix = request.queue_name_prefix.unwrap_or_default();
+    names.retain(|name| name.starts_with(&prefix));
+    let (queue_urls, next_token) = page.select(cx, names);
+    Ok(List::Queues {
+        queue_urls,
+        next_token,
+    })
+}
+
+pub(crate) async fn sources(cx: &Context<'_>, request: ListSources) -> Result<List> {
+    let name = cx.queue_name(&request.queue_url, Access::Read)?;
+    let page = Page::new(request.next_token, request.max_results)?;
+    lookup::settings(cx.local, &name).await?;
+    let (queue_urls, next_token) =
+        page.select(cx, visible(cx, lookup::sources(cx.local, &name).await?));
+    Ok(List::Sources {
+        queue_urls,
+        next_token,
+    })
+}
+
+fn visible(cx: &Context<'_>, names: Vec<TubeName>) -> Vec<String> {
+    names
+        .iter()
+        .filter(|name| cx.may_see(name))
+        .map(TubeName::to_string)
+        .collect()
+}
+
+struct Page {
+    after: Option<TubeName>,
+    max: Option<u32>,
+}
+
+impl Page {
+    fn new(token: Option<String>, max: Option<i64>) -> Result<Self> {
+        let parse = |token: String| {
+            let name = URL_SAFE_NO_PAD
+                .decode(token)
+                .ok()
+                .and_then(|name| TubeName::parse(&name).ok());
+            name.ok_or_else(|| invalid("invalid NextToken"))
+        };
+        let after = token
+            .filter(|token| !token.is_empty())
+            .map(parse)
+            .transpose()?;
+        Ok(Self {
+            after,
+            max: within("MaxResults", max, 1..=RESULTS_MAX)?,
+        })
+    }
+
+    /// The URLs of this page, and the token of the next. As on AWS, only a request with `MaxResults` gets one.
+    fn select(&self, cx: &Context<'_>, mut names: Vec<String>) -> (Vec<String>, Option<String>) {
+        names.retain(|name| {
+            self.after
+                .as_ref()
+                .is_none_or(|after| name.as_str() > after.as_str())
+        });
+        names.sort_unstable();
+        let max = self.max.unwrap_or(RESULTS_MAX) as usize;
+        let token = (self.max.is_some() && names.len() > max)
+            .then(|| URL_SAFE_NO_PAD.encode(&names[max - 1]));
+        (
+            names
+                .iter()
+                .take(max)
+                .map(|name| cx.endpoint.url(name))
+                .collect(),
+            token,
+        )
+    }
+}

@@ -1,0 +1,64 @@
+//! Finds queues. SQS sees neither plain tubes nor queues that are being deleted.
+
+use trellis_api::Problem;
+use trellis_queue::managed::{ManagedView, QueueView};
+use trellis_service::LocalQueues;
+use trellis_types::TubeName;
+
+use super::settings::Settings;
+use crate::error::Result;
+
+const FEATURE: &str = "the SQS protocol";
+
+pub(crate) async fn check_level(local: &LocalQueues) -> Result<()> {
+    Ok(local.require_level_3(FEATURE).await?)
+}
+
+/// The settings as this node has applied them.
+pub(crate) fn applied(local: &LocalQueues, name: &TubeName) -> Result<Option<Settings>> {
+    let found = local.read_local(|replica| {
+        let (queue, _) = replica.machine.settings(name)?;
+        (!queue.deleting).then(|| (queue.policy.clone(), queue.notes.clone()))
+    })?;
+    Ok(found.map(|(policy, notes)| Settings::new(name, policy, &notes)))
+}
+
+/// The settings, without a round trip to the leader unless the queue seems to be missing.
+pub(crate) async fn settings(local: &LocalQueues, name: &TubeName) -> Result<Settings> {
+    check_level(local).await?;
+    if let Some(settings) = applied(local, name)? {
+        return Ok(settings);
+    }
+    local.catch_up().await?;
+    applied(local, name)?.ok_or_else(|| Problem::no_queue(name.as_str()).into())
+}
+
+/// The settings and counts, from a linearizable read.
+pub(crate) async fn current(
+    local: &LocalQueues,
+    name: &TubeName,
+) -> Result<(QueueView, ManagedView)> {
+    check_level(local).await?;
+    let found = local.queue(name).await?.0.and_then(|mut view| {
+        let managed = view.managed.take().filter(|managed| !managed.deleting)?;
+        Some((view, managed))
+    });
+    found.ok_or_else(|| Problem::no_queue(name.as_str()).into())
+}
+
+/// The queues whose dead-letter queue this is, from a linearizable read.
+pub(crate) async fn sources(local: &LocalQueues, name: &TubeName) -> Result<Vec<TubeName>> {
+    let name = Some(name.clone());
+    let found = local.read_linearizable(move |replica| {
+        let queues = replica.machine.queues();
+        let sources =
+            queues.filter(|(_, queue)| queue.policy.dead_letter_queue == name && !queue.deleting);
+        sources.map(|(source, _)| source.clone()).collect()
+    });
+    Ok(found.await?)
+}
+
+/// Milliseconds since 1970.
+pub(crate) fn wall_ms(local: &LocalQueues) -> Result<u64> {
+    Ok(local.node()?.core().wall_ms())
+}
