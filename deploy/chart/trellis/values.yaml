@@ -43,12 +43,13 @@ serviceAnnotations: {}
 ipv6: false
 clusterDomain: cluster.local
 
-# Publishes the HTTP API and the dashboard on port 11303. They require a token if accessSecret is set, and offer TLS if a
+# Publishes the HTTP API, SQS and the dashboard on port 11303. They require a token if accessSecret is set, and offer TLS if a
 # certificate is configured.
 api:
   enabled: false
 
-# An Ingress for the HTTP API and the dashboard. Requires api.enabled and accessSecret.
+# An Ingress for the HTTP API, SQS and the dashboard. Requires api.enabled and accessSecret. For SQS, the controller must allow
+# 20-second waits and 8 MiB bodies (docs/sqs.md).
 ingress:
   enabled: false
   className: ""
