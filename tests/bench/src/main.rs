@@ -40,7 +40,7 @@ enum Command {
     SideBySide(side_by_side::SideBySideArgs),
     /// Start each durable queue that is installed here beside a Trellis cluster, load them in turn, and print one table.
     Peers(peers::PeersArgs),
-    /// Measure webhooks, the HTTP API and CPU time, each against a baseline, and print one table.
+    /// Measure webhooks, the HTTP API, SQS and CPU time, each against a baseline, and print one table.
     Managed(managed::ManagedArgs),
     /// Start a Trellis cluster here, give it much of everything, and say what that took.
     Scale(scale::ScaleArgs),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 
-use crate::drive::Tongue;
+use crate::drive::{SQS_BATCH_MAX, Tongue};
 use crate::figures::Figures;
 use crate::{drive, table};
 
@@ -38,7 +38,7 @@ pub(crate) struct Load {
     /// Operations in flight per connection. With `delivery` always 1.
     #[arg(long, default_value_t = 1)]
     pub(crate) depth: usize,
-    /// Messages per request, with the dialects `http` and `nats`. The rate counts messages.
+    /// Messages per request, with the dialects `http`, `sqs` and `nats`. The rate counts messages.
     #[arg(long, default_value_t = 1)]
     pub(crate) batch: usize,
     /// Bytes of a job's body; incompressible.
@@ -145,15 +145,19 @@ impl Plan {
                 "etcd has no --mix delivery and no --rate here"
             );
         }
+        let is_http = matches!(load.dialect, Tongue::Http | Tongue::Sqs);
         ensure!(
-            load.batch == 1
-                || (load.batch > 1 && matches!(load.dialect, Tongue::Http | Tongue::Nats)),
-            "--batch must be 1, or more with the dialects http and nats"
+            load.batch == 1 || (load.batch > 1 && (is_http || load.dialect == Tongue::Nats)),
+            "--batch must be 1, or more with the dialects http, sqs and nats"
         );
-        if load.batch > 1 || load.dialect == Tongue::Http {
+        ensure!(
+            load.dialect != Tongue::Sqs || load.batch <= SQS_BATCH_MAX,
+            "--batch must be at most {SQS_BATCH_MAX} with the dialect sqs"
+        );
+        if load.batch > 1 || is_http {
             ensure!(
                 load.depth == 1 && load.mix != Mix::Delivery,
-                "batches and the dialect http support neither --depth nor --mix delivery"
+                "batches and the dialects http and sqs support neither --depth nor --mix delivery"
             );
         }
         let mut load = load.clone();

@@ -19,7 +19,7 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::figures::{Figures, Latency, cpu_seconds_of, load_average, rss_bytes_of};
 use crate::plan::{Mix, Plan};
-pub(crate) use dialect::{Tongue, send_body};
+pub(crate) use dialect::{SQS_BATCH_MAX, Tongue, send_body};
 use etcd::EtcdThread;
 use tally::Tally;
 use thread::DriverThread;

@@ -1,5 +1,6 @@
 //! `trellis-bench managed`: managed queues and CPU cost, each as a ratio to a baseline in the same run.
 
+mod sqs;
 mod webhooks;
 mod workload;
 
@@ -10,14 +11,16 @@ use clap::Args;
 
 use self::workload::{Sample, System, Workload};
 use crate::comparison::Comparison;
-use crate::drive::Tongue;
+use crate::drive::{SQS_BATCH_MAX, Tongue};
 use crate::pair::median_of;
 use crate::plan::Mix;
-use crate::servers::Site;
+use crate::servers::{Server, Site};
 use crate::{machine, table};
 
 /// `trellis-bench managed`
 #[derive(Debug, Args)]
+// A script sets defaults that its caller may override.
+#[command(args_override_self = true)]
 pub(crate) struct ManagedArgs {
     #[command(flatten)]
     comparison: Comparison,
@@ -25,7 +28,7 @@ pub(crate) struct ManagedArgs {
     #[arg(long, default_value_t = 100_000)]
     backlog: usize,
     /// Measure only these rows, such as `webhooks,sends`.
-    #[arg(long, value_delimiter = ',', value_parser = ROWS.map(|row| row.id))]
+    #[arg(long, value_delimiter = ',', value_parser = ROWS.iter().chain(&SQS_ROWS).map(|row| row.id).collect::<Vec<_>>())]
     only: Vec<String>,
     /// Repeat a pair of runs if the hypervisor took more than this percentage of the CPU time.
     #[arg(long, default_value_t = 0.5)]
@@ -42,6 +45,12 @@ pub(crate) struct ManagedArgs {
     /// The `nginx` binary.
     #[arg(long, default_value = "nginx")]
     nginx: PathBuf,
+    /// The directory of ElasticMQ's jar files. With it, the default rows are those for SQS.
+    #[arg(long)]
+    elasticmq: Option<PathBuf>,
+    /// Seconds of load on ElasticMQ before its first measurement.
+    #[arg(long, default_value_t = 60.0)]
+    jvm_warm_up: f64,
 }
 
 /// A workload and its baseline, each with its description.
@@ -112,6 +121,39 @@ const ROWS: [Row; 7] = [
     },
 ];
 
+const SQS_SINGLY: (&str, Workload) = (
+    "SQS send, receive and delete, 64 connections",
+    Workload::Messages(Tongue::Sqs, 1),
+);
+const SQS_BATCHES: (&str, Workload) = (
+    "SQS batches of 10, 64 connections",
+    Workload::Messages(Tongue::Sqs, SQS_BATCH_MAX),
+);
+
+/// A separate table, because it needs Java.
+const SQS_ROWS: [Row; 4] = [
+    Row {
+        id: "sqs-elasticmq",
+        subject: SQS_SINGLY,
+        baseline: ("ElasticMQ in memory", Workload::ElasticMq(1)),
+    },
+    Row {
+        id: "sqs-batches-elasticmq",
+        subject: SQS_BATCHES,
+        baseline: ("ElasticMQ in memory", Workload::ElasticMq(SQS_BATCH_MAX)),
+    },
+    Row {
+        id: "sqs-v1",
+        subject: SQS_SINGLY,
+        baseline: ("HTTP API", Workload::Messages(Tongue::Http, 1)),
+    },
+    Row {
+        id: "sqs-batches-v1",
+        subject: SQS_BATCHES,
+        baseline: ("HTTP API", Workload::Messages(Tongue::Http, SQS_BATCH_MAX)),
+    },
+];
+
 const HEAD: [&str; 7] = [
     "Workload",
     "Result",
@@ -130,14 +172,14 @@ pub(crate) fn run(args: &ManagedArgs) -> anyhow::Result<bool> {
     let comparison = &args.comparison;
     ensure!(comparison.rounds >= 1, "--rounds must be at least 1");
     ensure!(args.backlog >= 1_000, "--backlog must be at least 1000");
+    ensure!(args.jvm_warm_up > 0.0, "--jvm-warm-up must be more than 0");
     let site = Site::new(&comparison.data_dir)?;
     println!("{}", machine::described(&comparison.data_dir));
     println!("medians of {} pairs of runs\n", comparison.rounds);
-    let is_selected = |row: &&Row| args.only.is_empty() || args.only.iter().any(|id| id == row.id);
     let (mut measured, mut is_complete) = (Vec::new(), true);
-    for row in ROWS.iter().filter(is_selected) {
-        let pairs = (0..comparison.rounds).map(|_| measure_pair(row, args, &site));
-        match pairs.collect::<anyhow::Result<Vec<Pair>>>() {
+    let mut elasticmq = None;
+    for row in selected_rows(args) {
+        match measure_row(row, args, &site, &mut elasticmq) {
             Ok(pairs) => measured.push((row, pairs)),
             Err(error) => {
                 eprintln!("trellis-bench: {}: {error:#}", row.id);
@@ -154,11 +196,45 @@ pub(crate) fn run(args: &ManagedArgs) -> anyhow::Result<bool> {
     Ok(is_complete)
 }
 
-fn measure_pair(row: &Row, args: &ManagedArgs, site: &Site) -> anyhow::Result<Pair> {
+fn selected_rows(args: &ManagedArgs) -> Vec<&'static Row> {
+    if !args.only.is_empty() {
+        let rows = ROWS.iter().chain(&SQS_ROWS);
+        rows.filter(|row| args.only.iter().any(|id| id == row.id))
+            .collect()
+    } else if args.elasticmq.is_some() {
+        SQS_ROWS.iter().collect()
+    } else {
+        ROWS.iter().collect()
+    }
+}
+
+/// Consecutive rows that need ElasticMQ share one warm process, which `elasticmq` holds.
+fn measure_row(
+    row: &Row,
+    args: &ManagedArgs,
+    site: &Site,
+    elasticmq: &mut Option<Server>,
+) -> anyhow::Result<Vec<Pair>> {
+    if !matches!(row.baseline.1, Workload::ElasticMq(_)) {
+        *elasticmq = None;
+    } else if let (None, Some(jars)) = (&elasticmq, &args.elasticmq) {
+        *elasticmq = Some(sqs::warm_elasticmq(jars, args, site)?);
+    }
+    (0..args.comparison.rounds)
+        .map(|_| measure_pair(row, args, site, elasticmq.as_ref()))
+        .collect()
+}
+
+fn measure_pair(
+    row: &Row,
+    args: &ManagedArgs,
+    site: &Site,
+    elasticmq: Option<&Server>,
+) -> anyhow::Result<Pair> {
     for _ in 0..args.attempts {
         let (stolen_before, total_before) = cpu_ticks()?;
-        let baseline = row.baseline.1.measure(args, site)?;
-        let subject = row.subject.1.measure(args, site)?;
+        let baseline = row.baseline.1.measure(args, site, elasticmq)?;
+        let subject = row.subject.1.measure(args, site, elasticmq)?;
         let (stolen, total) = cpu_ticks()?;
         let steal = 100.0 * (stolen - stolen_before) / (total - total_before);
         eprintln!(

@@ -1,12 +1,13 @@
 //! The workloads. Each is measured on servers that are started for it, so that no earlier load affects it.
+//! The exception is ElasticMQ, which needs a long warm-up.
 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde::Serialize;
 
-use super::ManagedArgs;
 use super::webhooks::{self, Api, Backlog};
+use super::{ManagedArgs, sqs};
 use crate::drive::{self, Tongue};
 use crate::figures::{Figures, peak_rss_bytes_of};
 use crate::plan::{Load, Mix, Plan, report_failures};
@@ -38,6 +39,10 @@ pub(super) enum Workload {
     Sends(Tongue),
     /// Messages per second that are sent, pulled and settled in batches.
     Batches(Tongue),
+    /// Messages per second that are sent, received and deleted in batches of this size, over 64 connections to all nodes.
+    Messages(Tongue, usize),
+    /// The same load on one ElasticMQ.
+    ElasticMq(usize),
     /// Microseconds of CPU time per operation in the busiest process, over this many connections.
     CpuTime(System, Mix, usize),
 }
@@ -58,9 +63,17 @@ impl Workload {
         }
     }
 
-    pub(super) fn measure(self, args: &ManagedArgs, site: &Site) -> anyhow::Result<Sample> {
-        let server = self.start(args, site)?;
-        let value = self.run(args, site, &server)?;
+    pub(super) fn measure(
+        self,
+        args: &ManagedArgs,
+        site: &Site,
+        elasticmq: Option<&Server>,
+    ) -> anyhow::Result<Sample> {
+        let server = match self {
+            Self::ElasticMq(_) => elasticmq.context("this row needs --elasticmq")?,
+            _ => &self.start(args, site)?,
+        };
+        let value = self.run(args, site, server)?;
         let peaks = server.pids().into_iter().filter_map(peak_rss_bytes_of);
         let peak_bytes = peaks.max().context("the server has exited")?;
         Ok(Sample { value, peak_bytes })
@@ -87,7 +100,7 @@ impl Workload {
         let comparison = &args.comparison;
         let duration = Duration::from_secs_f64(comparison.seconds);
         let targets = |dialect| match dialect {
-            Tongue::Http => server.targets.iter().map(|it| api_address(it)).collect(),
+            Tongue::Http | Tongue::Sqs => server.targets.iter().map(|it| api_address(it)).collect(),
             _ => Ok(server.targets.clone()),
         };
         let drive = |targets: &[String], load: Load| -> anyhow::Result<Figures> {
@@ -143,6 +156,12 @@ impl Workload {
                     ..comparison.load(Mix::Cycle, BATCH_CONNECTIONS, 1)
                 };
                 drive(&targets(dialect)?, load)?.per_second
+            }
+            Self::Messages(dialect, batch) => {
+                sqs::cycles(&targets(dialect)?, &sqs::load(args, dialect, batch))?
+            }
+            Self::ElasticMq(batch) => {
+                sqs::cycles(&server.targets, &sqs::load(args, Tongue::Sqs, batch))?
             }
             Self::CpuTime(_, mix, connections) => {
                 let figures = drive(&server.targets, comparison.load(mix, connections, 1))?;

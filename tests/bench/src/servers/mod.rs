@@ -1,6 +1,7 @@
 //! Servers that are started for a comparison, and stopped again whatever happens.
 
 mod beanstalkd;
+mod elasticmq;
 mod etcd;
 mod nats;
 mod nginx;

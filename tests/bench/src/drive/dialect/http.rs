@@ -11,7 +11,7 @@ use trellis_wire::beanstalk::{Reply, Request};
 use super::{Dialect, Place};
 
 /// An empty pull is repeated.
-const WAIT_SECONDS: u32 = 20;
+pub(super) const WAIT_SECONDS: u32 = 20;
 const HEADERS_MAX: usize = 16;
 
 /// A connection with one request in flight.
@@ -86,37 +86,45 @@ impl Http {
         self.request("POST", "/pull", &body, out);
         self.pending = Some(Pending::Pull);
     }
+}
 
-    /// Removes the next complete response from the input, and returns its body.
-    fn response(&mut self) -> anyhow::Result<Option<BytesMut>> {
-        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let mut head = httparse::Response::new(&mut headers);
-        let httparse::Status::Complete(start) = head.parse(&self.input)? else {
-            return Ok(None);
-        };
-        let mut headers = head.headers.iter();
-        let length = headers.find(|header| header.name.eq_ignore_ascii_case("content-length"));
-        let length = length.context("the response has no Content-Length")?;
-        let length: usize = std::str::from_utf8(length.value)?.parse()?;
-        let status = head.code.unwrap_or_default();
-        if self.input.len() < start + length {
-            return Ok(None);
-        }
-        self.input.advance(start);
-        let body = self.input.split_to(length);
-        ensure!(
-            (200..300).contains(&status),
-            "HTTP {status}: {}",
-            String::from_utf8_lossy(&body)
-        );
-        Ok(Some(body))
+/// Removes the next complete response from `input`, and returns its body.
+pub(super) fn take_response(input: &mut BytesMut) -> anyhow::Result<Option<BytesMut>> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut head = httparse::Response::new(&mut headers);
+    let httparse::Status::Complete(start) = head.parse(input)? else {
+        return Ok(None);
+    };
+    let mut headers = head.headers.iter();
+    let length = headers.find(|header| header.name.eq_ignore_ascii_case("content-length"));
+    let length = length.context("the response has no Content-Length")?;
+    let length: usize = std::str::from_utf8(length.value)?.parse()?;
+    let status = head.code.unwrap_or_default();
+    if input.len() < start + length {
+        return Ok(None);
     }
+    input.advance(start);
+    let body = input.split_to(length);
+    ensure!(
+        (200..300).contains(&status),
+        "HTTP {status}: {}",
+        String::from_utf8_lossy(&body)
+    );
+    Ok(Some(body))
+}
+
+/// One lowercase letter for each byte, because a message must be text.
+pub(super) fn letters(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .map(|byte| char::from(b'a' + byte % 26))
+        .collect()
 }
 
 /// The JSON that sends `count` messages. Each body is a string that, with its quotes, is as long as `body`.
 pub(crate) fn send_body(body: &[u8], count: usize) -> String {
-    let letters = body.iter().skip(2).map(|byte| char::from(b'a' + byte % 26));
-    let message = format!(r#"{{"body":"{}"}}"#, letters.collect::<String>());
+    let text = letters(body.get(2..).unwrap_or_default());
+    let message = format!(r#"{{"body":"{text}"}}"#);
     match count {
         1 => message,
         _ => format!(r#"{{"messages":[{}]}}"#, vec![message; count].join(",")),
@@ -158,7 +166,7 @@ impl Dialect for Http {
         };
         let response: Response = match pending {
             Pending::Nothing => Response::default(),
-            _ => match self.response()? {
+            _ => match take_response(&mut self.input)? {
                 None => return Ok(None),
                 // The settings of a queue have fields of the same names.
                 Some(_) if matches!(pending, Pending::Create) => Response::default(),

@@ -10,6 +10,7 @@ mod http;
 mod nats;
 mod redis;
 mod slots;
+mod sqs;
 
 use std::fmt::Debug;
 
@@ -24,6 +25,10 @@ use self::http::Http;
 pub(crate) use self::http::send_body;
 use self::nats::Nats;
 use self::redis::Redis;
+use self::sqs::Sqs;
+
+/// The most messages that one SQS request can carry.
+pub(crate) const SQS_BATCH_MAX: usize = 10;
 
 /// What a server speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, serde::Serialize)]
@@ -34,6 +39,8 @@ pub(crate) enum Tongue {
     Beanstalk,
     /// Trellis's HTTP API: put is a send, reserve a pull, and delete a settlement.
     Http,
+    /// The JSON protocol of Amazon SQS, without signatures: put is a send, and reserve a receive.
+    Sqs,
     /// RESP: put is LPUSH, reserve BRPOPLPUSH to a list of the connection's own, delete LREM from that.
     Redis,
     /// NATS JetStream: a work-queue stream of three replicas, pulled one by one, each acknowledgement confirmed.
@@ -87,6 +94,7 @@ pub(super) fn dialect(tongue: Tongue, place: Place) -> Option<Box<dyn Dialect>> 
         Tongue::Beanstalk => Box::new(Beanstalk::new()),
         Tongue::Redis => Box::new(Redis::new(place)),
         Tongue::Http => Box::new(Http::new(place)),
+        Tongue::Sqs => Box::new(Sqs::new(place)),
         Tongue::Nats if place.batch > 1 => Box::new(Batched::new(Nats::new(place), place.batch)),
         Tongue::Nats => Box::new(Nats::new(place)),
         Tongue::Amqp => Box::new(Amqp::new(place)),

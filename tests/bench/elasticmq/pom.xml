@@ -1,0 +1,15 @@
+<!-- The baseline of tests/scripts/bench_sqs.sh. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>trellis</groupId>
+  <artifactId>elasticmq</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <dependencies>
+    <dependency>
+      <groupId>org.elasticmq</groupId>
+      <artifactId>elasticmq-server_2.13</artifactId>
+      <version>1.7.1</version>
+    </dependency>
+  </dependencies>
+</project>

@@ -1,0 +1,87 @@
+//! Cycles of send, receive and delete, through the SQS protocol or the HTTP API.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+use ureq::Agent;
+
+use super::ManagedArgs;
+use crate::drive::{self, SQS_BATCH_MAX, Tongue};
+use crate::plan::{Load, Mix, Plan, report_failures};
+use crate::servers::{Server, Site};
+
+const CONNECTIONS: usize = 64;
+const QUEUE: &str = "cycles";
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The warm-up alternates between the two loads, so that the compiled code suits both.
+const WARM_UP_BATCHES: [usize; 6] = [1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX];
+
+pub(super) fn load(args: &ManagedArgs, dialect: Tongue, batch: usize) -> Load {
+    Load {
+        dialect,
+        batch,
+        tube: Some(QUEUE.to_owned()),
+        ..args.comparison.load(Mix::Cycle, CONNECTIONS, 1)
+    }
+}
+
+/// Returns the messages per second.
+pub(super) fn cycles(targets: &[String], load: &Load) -> anyhow::Result<f64> {
+    let figures = drive::run(&Plan::new(targets, load, &[])?)?;
+    ensure!(report_failures(&figures), "operations failed");
+    if load.dialect == Tongue::Sqs {
+        delete_empty_queue(&targets[0])?;
+    }
+    Ok(figures.per_second)
+}
+
+/// Starts ElasticMQ and loads it, because the JVM is slow until it has compiled the hot code.
+pub(super) fn warm_elasticmq(
+    jars: &Path,
+    args: &ManagedArgs,
+    site: &Site,
+) -> anyhow::Result<Server> {
+    let server = Server::elasticmq(jars, &site.launch("elasticmq")?)?;
+    for batch in WARM_UP_BATCHES {
+        let load = Load {
+            warm_up: 0.0,
+            seconds: args.jvm_warm_up / WARM_UP_BATCHES.len() as f64,
+            ..load(args, Tongue::Sqs, batch)
+        };
+        let rate = cycles(&server.targets, &load)?;
+        eprintln!("ElasticMQ warm-up, batches of {batch}: {rate:.0}/s");
+    }
+    Ok(server)
+}
+
+/// Fails if messages remain, because a delete can report success without deleting. Deletes the queue, so that a server
+/// that is used again keeps nothing from this run.
+fn delete_empty_queue(address: &str) -> anyhow::Result<()> {
+    let config = Agent::config_builder()
+        .proxy(None)
+        .timeout_global(Some(PATIENCE));
+    let agent: Agent = config.build().into();
+    let call = |action: &str, body: Value| -> anyhow::Result<Value> {
+        let mut response = agent
+            .post(format!("http://{address}/"))
+            .header("x-amz-target", format!("AmazonSQS.{action}"))
+            .content_type("application/x-amz-json-1.0")
+            .send(body.to_string())?;
+        let text = response.body_mut().read_to_string()?;
+        Ok(serde_json::from_str(&text).unwrap_or_default())
+    };
+    let url = &call("GetQueueUrl", json!({"QueueName": QUEUE}))?["QueueUrl"];
+    let names = [
+        "ApproximateNumberOfMessages",
+        "ApproximateNumberOfMessagesNotVisible",
+    ];
+    let request = json!({"QueueUrl": url, "AttributeNames": names});
+    let counts = &call("GetQueueAttributes", request)?["Attributes"];
+    ensure!(
+        names.iter().all(|name| counts[name] == "0"),
+        "messages remain after the run: {counts}"
+    );
+    call("DeleteQueue", json!({"QueueUrl": url})).map(drop)
+}
