@@ -363,7 +363,7 @@ fn each_mistake_has_its_code() {
         (
             "PUT",
             "/queues/q",
-            json!({"max_retries": 101}),
+            json!({"max_retries": 1001}),
             (400, "malformed"),
         ),
         ("GET", "/queues?limit=0", none.clone(), (400, "malformed")),

@@ -137,7 +137,7 @@ impl Arena {
             groups[group].tubes.push(tube.clone());
         }
         for group in 1..count {
-            let pattern = format!("{QUEUE_PREFIX}{group}.*");
+            let pattern = format!("{QUEUE_PREFIX}{group}*");
             if let Some(why) = self.place(self.members[group][0], &pattern, group)? {
                 bail!("cannot place {pattern} in group {group}: {why}");
             }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -10,6 +11,7 @@ use crate::fields::present;
 
 /// What an SQS client sent with a message, besides its body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct SqsMetadata {
     /// The message attributes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -41,6 +43,17 @@ pub struct MessageAttribute {
     pub data_type: String,
     /// The value; in base64 if the type is `Binary`.
     pub value: String,
+}
+
+impl MessageAttribute {
+    /// Whether SQS clients can decode it. One that they cannot makes the whole receive fail.
+    pub fn is_decodable(&self) -> bool {
+        match self.data_type.split('.').next() {
+            Some("String" | "Number") => true,
+            Some("Binary") => STANDARD.decode(&self.value).is_ok(),
+            _ => false,
+        }
+    }
 }
 
 impl SqsMetadata {

@@ -12,8 +12,12 @@ use crate::{
     send::labels,
 };
 
-/// Total size of the bodies in one import request. In base64 and with attributes they fit the request size limit.
+/// Total size of the bodies in one import request.
 pub const IMPORTED_BYTES_MAX: usize = 512 * 1024;
+/// The size of a message that is imported alone. The largest SQS message fits, with the escapes in its metadata.
+pub const IMPORTED_MESSAGE_BYTES_MAX: usize = 2560 * 1024;
+/// The size limit of an import request, which such a message fits in base64.
+pub const IMPORT_REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Messages to import.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]

@@ -165,7 +165,8 @@ routes! {
 
     /// Import messages with their history
     ///
-    /// Appends up to 100 messages with up to 512 KiB of bodies. The queue's limits apply, and each message has its own
+    /// Appends up to 100 messages with up to 512 KiB of bodies, or one of up to 2.5 MiB.
+    /// The queue's limits apply, and each message has its own
     /// `status`. Requires feature level 3 and does not raise the level.
     ImportMessages(TubeName, (), ImportedMessages) -> SentMessages {
         post "/v1/queues/{queue}/import", Admin on Queue at QueueOwner;

@@ -119,7 +119,7 @@ pub struct ChangedSettings {
         deserialize_with = "nullable_integer",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schema(value_type = Option<u32>, required = false, maximum = 100)]
+    #[schema(value_type = Option<u32>, required = false, maximum = 1_000)]
     pub max_retries: Option<Option<u32>>,
     /// The delay after the first failure, in seconds. It doubles with each further failure. Default: 5.
     #[serde(
@@ -348,7 +348,7 @@ impl ChangedSettings {
         } = self.clone();
         let mut policy = to.clone();
         if let Some(max) = max_retries {
-            policy.max_retries = optional("max_retries", max, 0, 100)?;
+            policy.max_retries = optional("max_retries", max, 0, 1_000)?;
         }
         if let Some(delay) = retry_delay_s {
             policy.retry_delay = Seconds(within("retry_delay_s", delay, 0..=HALF_DAY)?);

@@ -189,4 +189,29 @@ mod tests {
         assert!(Notes::default().to_bytes().is_empty());
         assert_eq!(Notes::read(b""), Notes::default());
     }
+
+    #[test]
+    fn sqs_settings_neither_imply_nor_hide_a_consumer() {
+        use trellis_queue::managed::{Policy, Queue};
+
+        for kind in [None, Some(Kind::Url)] {
+            let notes = Notes {
+                consumer: kind.map(Consumer::new),
+                sqs: Some(Value::Bool(true)),
+                ..Notes::default()
+            };
+            let queue = Queue {
+                version: 1,
+                salt: 0,
+                policy: Policy::default(),
+                notes: notes.to_bytes().into(),
+                deleting: false,
+            };
+            assert_eq!(queue.may_have_consumer(), kind.is_some());
+            assert_eq!(
+                Notes::consumer_kind(&queue.notes),
+                kind.unwrap_or(Kind::Pull)
+            );
+        }
+    }
 }

@@ -87,7 +87,7 @@ pub struct Machine {
     /// The queue of each history segment, oldest first.
     segments: BTreeMap<u64, TubeId>,
     report: Report,
-    /// Queues of which the doors have noted something. Most have nothing.
+    /// The queues that may have a consumer. Most have none.
     noted: BTreeSet<TubeId>,
     /// Which group owns which tube; nothing as long as there is only one.
     routing: Option<Box<RoutingTable>>,

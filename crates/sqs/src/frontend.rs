@@ -122,7 +122,7 @@ impl Frontend {
             verified.inspect_err(|error| caller.log_refusal(error.code()))?;
         }
         // The key may be revoked while the body arrives or the request waits.
-        let check_key = || Box::pin(self.authenticate((caller.address(), 0).into(), headers));
+        let check_key = || Box::pin(self.check_unchanged(caller, headers));
         if caller.is_stale() {
             check_key().await?;
         }
@@ -158,6 +158,17 @@ impl Frontend {
             biased;
             response = dispatch::route(&cx, body) => Ok(response),
             error = revoked, if caller.has_token() => Err(error),
+        }
+    }
+
+    async fn check_unchanged(&self, caller: &Caller, headers: &HeaderMap) -> Result<()> {
+        let current = self
+            .authenticate((caller.address(), 0).into(), headers)
+            .await?;
+        match current.caller.has_same_permissions(caller) {
+            true => Ok(()),
+            false => Err(Kind::ServiceUnavailable
+                .error("the permissions of the access key have changed: retry the request")),
         }
     }
 

@@ -9,7 +9,7 @@ use trellis_api::RawResponse;
 use crate::error::{Kind, Result, invalid, missing};
 
 /// Far more than a valid request has. Each value takes many times its encoded size in memory.
-const VALUES_MAX: usize = 5_000;
+const VALUES_MAX: usize = 2_000;
 
 /// The response of an action that returns nothing.
 #[derive(Serialize)]
@@ -23,7 +23,7 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     if !body.starts_with(b"{") {
         return Err(Kind::SerializationException.error("the request must be a JSON object"));
     }
-    if body.len() > 2 * VALUES_MAX && count_values(body) > VALUES_MAX {
+    if body.len() > VALUES_MAX && count_values(body) > VALUES_MAX {
         return Err(invalid(format!(
             "the request has more than {VALUES_MAX} JSON values"
         )));
@@ -47,14 +47,14 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     })
 }
 
-/// Counts the commas outside of strings.
+/// Counts the commas and opening brackets outside of strings.
 fn count_values(json: &[u8]) -> usize {
     let (mut count, mut in_string, mut bytes) = (0, false, json.iter());
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => drop(bytes.next()),
             b'"' => in_string = !in_string,
-            b',' if !in_string => count += 1,
+            b',' | b'{' | b'[' if !in_string => count += 1,
             _ => {}
         }
     }

@@ -56,6 +56,11 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
         new.days,
     )
     .map_err(|why| Failure::new(Exit::Usage, why))?;
+    if token.access_key_id.is_some() {
+        eprintln!(
+            "all nodes must run a release with SQS support: earlier ones refuse an access file that has an access key"
+        );
+    }
     let text = tokens::credentials_text(token.access_key_id.as_deref(), &token.secret);
     let mut fields = json!({ "token": token.secret });
     if let Some(id) = &token.access_key_id {

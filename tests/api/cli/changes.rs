@@ -66,7 +66,7 @@ fn refusals_and_dry_runs_are_harmless_on_the_previous_release() {
         .has(0, "would delete 1 message");
     shell.run("queues delete dead --yes", "").has(1, "in_use");
     assert_eq!(shell.get("dead")["ready"], 1);
-    let file = "[[queue]]\nname = 'a'\n[[queues.consumers]]\nqueue = 'q'\nmax_retries = 500";
+    let file = "[[queue]]\nname = 'a'\n[[queues.consumers]]\nqueue = 'q'\nmax_retries = 5000";
     shell.run("apply -f -", file).has(1, "max_retries");
     assert_eq!(shell.get("a")["code"], "queue_not_found");
 }

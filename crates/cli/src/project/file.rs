@@ -360,7 +360,7 @@ body = { kind = "daily" }
             ("b = ", 3, ""),
             ("a =\u{a0}1", 3, "no-break space"),
             ("retries = 1", 3, "unknown key \"retries\""),
-            ("max_retries = 500", 3, "queue a: max_retries"),
+            ("max_retries = 5000", 3, "queue a: max_retries"),
             ("\nmax_retries = '5'", 4, "max_retries"),
             ("retention = 'soon'", 3, "retention_s: invalid duration"),
             ("retention = 1\nretention_s = 1", 3, "the same setting"),

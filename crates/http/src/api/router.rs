@@ -6,18 +6,20 @@ use axum::{
     Extension, Router,
     body::Body,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, Uri, header},
+    http::{HeaderMap, Method, Uri, header},
     middleware::{self, Next},
     response::Response,
     routing::{MethodFilter, get, on, post},
 };
 use trellis_api::{
     Code, Problem, RawRequest,
+    import::IMPORT_REQUEST_BYTES_MAX,
     routes::{OperationId, ROUTES, openapi},
 };
 use trellis_node::Node;
 use trellis_service::{Authenticator, Caller, QueueService, WorkerAuth};
 use trellis_sqs::Frontend;
+use trellis_types::limits;
 
 use super::{
     admission::{Admission, admit, refuse, refuse_unread},
@@ -133,7 +135,13 @@ async fn call(State((service, admission)): Api, request: Request) -> Response {
     };
     let read = async {
         service.authorize(caller, &raw)?;
-        admission.read_body(caller, &raw.headers, body).await
+        let max = match raw.path().ends_with("/import") && raw.method == Method::POST {
+            true => IMPORT_REQUEST_BYTES_MAX,
+            false => limits::API_REQUEST_BYTES_MAX,
+        };
+        admission
+            .read_body_up_to(max, caller, &raw.headers, body)
+            .await
     };
     raw.body = match read.await {
         Ok(body) => body,

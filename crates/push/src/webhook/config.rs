@@ -48,9 +48,6 @@ impl WebhookConfig {
     }
 
     pub(crate) fn of(queue: &Queue) -> Option<Self> {
-        if Notes::consumer_kind(&queue.notes) != Kind::Url {
-            return None;
-        }
         let consumer = Notes::read(&queue.notes).consumer?;
         Some(Self {
             endpoint: Endpoint::of(&consumer)?,

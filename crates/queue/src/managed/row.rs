@@ -33,6 +33,13 @@ pub struct Queue {
     pub deleting: bool,
 }
 
+impl Queue {
+    /// Whether its notes say more than SQS settings, which come after the consumer. `apply` does not depend on it.
+    pub fn may_have_consumer(&self) -> bool {
+        !self.notes.is_empty() && !self.notes.starts_with(br#"{"sqs":"#)
+    }
+}
+
 /// What a queue counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CountersRow {

@@ -267,6 +267,11 @@ impl Caller {
             .ok_or_else(|| TokenError::Invalid.to_string())
     }
 
+    /// Whether the tokens of both callers grant the same permissions.
+    pub fn has_same_permissions(&self, other: &Self) -> bool {
+        self.token.as_ref().map(|it| &it.rights) == other.token.as_ref().map(|it| &it.rights)
+    }
+
     /// Logs that its request was refused. `reason` must not contain secrets.
     pub fn log_refusal(&self, reason: &str) {
         self.control

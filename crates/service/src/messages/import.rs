@@ -3,7 +3,7 @@
 use trellis_api::{
     Code, Problem, Request,
     fields::{check_length, parse_queue, within},
-    import::{DeadLetterOrigin, IMPORTED_BYTES_MAX, ImportedMessage},
+    import::{DeadLetterOrigin, IMPORTED_BYTES_MAX, IMPORTED_MESSAGE_BYTES_MAX, ImportedMessage},
     messages::DeathReason,
     routes,
     send::SentMessages,
@@ -37,9 +37,14 @@ pub(crate) async fn import(
     let messages = messages.collect::<Result<Vec<_>, _>>()?;
     let bytes: usize = messages.iter().map(|message| message.body.len()).sum();
     let (count, max) = (messages.len(), limits::MESSAGES_PER_COMMAND_MAX);
-    if count > max || bytes > IMPORTED_BYTES_MAX {
+    let bytes_max = if count == 1 {
+        IMPORTED_MESSAGE_BYTES_MAX
+    } else {
+        IMPORTED_BYTES_MAX
+    };
+    if count > max || bytes > bytes_max {
         let detail = format!(
-            "the request has {count} messages and {bytes} bytes of bodies; the limits are {max} and {IMPORTED_BYTES_MAX}"
+            "the request has {count} messages and {bytes} bytes of bodies; the limits are {max} and {bytes_max}"
         );
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("messages"));
     }
@@ -98,7 +103,18 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
             .transpose()?,
     };
     let mut body = Vec::from(decode_body(&message.body_base64)?);
-    let trailer_bytes = message.sqs.unwrap_or_default().append_to(&mut body);
+    let metadata = message.sqs.unwrap_or_default();
+    if let Some((name, _)) = metadata
+        .attributes
+        .iter()
+        .find(|(_, it)| !it.is_decodable())
+    {
+        let detail = format!(
+            "the attribute {name:?} must have the type String, Number or Binary, and a Binary value must be base64"
+        );
+        return Err(Problem::malformed("sqs.attributes", detail));
+    }
+    let trailer_bytes = metadata.append_to(&mut body);
     Ok(managed::Message {
         body: body.into(),
         trailer_bytes,

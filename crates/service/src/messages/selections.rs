@@ -280,7 +280,7 @@ impl Selection {
     }
 
     /// Starts another pass if the last one found anything.
-    pub(crate) fn search_again(&mut self) -> bool {
+    pub fn search_again(&mut self) -> bool {
         let has_changed = std::mem::take(&mut self.round) > 0;
         if has_changed {
             self.keyed = Progress::default();
@@ -309,21 +309,6 @@ impl Selection {
     pub(crate) fn is_at_start(&self) -> bool {
         self.done == 0
             && matches!(self.keyed, Progress::At(position) if position == Position::default())
-    }
-
-    /// Whether a selected message that is not in flight is still in the queue.
-    pub async fn has_remainder(&self, local: &LocalQueues) -> Result<bool, Problem> {
-        let mut again = Self {
-            round: 1,
-            ..self.clone()
-        };
-        again.search_again();
-        while let Some(found) = again.next(local, 1, false).await? {
-            if !found.is_empty() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     fn matches(&self, view: &MessageView) -> bool {

@@ -24,7 +24,7 @@ fn validation_errors_name_their_field() {
     };
     for (route, body, expected) in [
         (PutQueue::ROUTE, r#"{"max_retries": -1}"#, "max_retries"),
-        (PutQueue::ROUTE, r#"{"max_retries": 101}"#, "max_retries"),
+        (PutQueue::ROUTE, r#"{"max_retries": 1001}"#, "max_retries"),
         (PutQueue::ROUTE, r#"{"exhausted": 1}"#, "exhausted"),
         (
             PutQueue::ROUTE,

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     context::Context,
-    error::Result,
+    error::{Result, invalid},
     json::{self, within},
     queues::{
         lookup,
@@ -113,9 +113,12 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
     let queue = lookup::settings(cx.local, &name).await?;
     check_consumer(cx.local, &name, ConsumerKind::Pull).await?;
     let visibility = visibility.unwrap_or(queue.visibility_s());
-    let attempt_id = request
-        .receive_request_attempt_id
-        .filter(|_| queue.is_fifo());
+    let attempt_id = request.receive_request_attempt_id;
+    if attempt_id.is_some() && !queue.is_fifo() {
+        return Err(invalid(
+            "ReceiveRequestAttemptId applies only to FIFO queues",
+        ));
+    }
     let pull = Pull {
         tube: name,
         max: max.unwrap_or(1),

@@ -113,6 +113,7 @@ pub(crate) async fn start(cx: &Context<'_>, request: StartTask) -> Result<TaskHa
         rate,
         to_move: view.ready + view.delayed + view.buried,
         moved: 0,
+        moved_before_pass: None,
         status: Status::Running(Box::new(Selection::of_all(cx.local, &source).await?)),
     };
     let add = Tasks::update(cx.local, &source, |tasks| {

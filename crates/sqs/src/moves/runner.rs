@@ -18,6 +18,7 @@ use super::task::{Status, Task, Tasks};
 use crate::error::Result;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const NO_SOURCE: &str = "some messages remain, because they have no source queue, or it was deleted or closed: specify a DestinationArn";
 
 /// Runs for as long as the process does.
 pub async fn run_move_tasks(local: LocalQueues) {
@@ -109,18 +110,28 @@ async fn run(local: &LocalQueues, queue: &TubeName) -> Result<()> {
         else {
             break;
         };
-        let Status::Running(selection) = task.status else {
+        let Status::Running(mut selection) = task.status else {
             break;
         };
-        let action = task.destination.map_or(Action::Redrive, Action::Move);
-        let limit = task.rate.map_or(limits::ACTED_ON_MAX as u64, u64::from);
-        let (moved, status) = step(local, selection, &action, limit).await?;
+        let mut moved_before_pass = task.moved_before_pass;
+        let (moved, status) = if selection.left() > 0 {
+            let action = task.destination.map_or(Action::Redrive, Action::Move);
+            let limit = task.rate.map_or(limits::ACTED_ON_MAX as u64, u64::from);
+            step(local, selection, &action, limit).await?
+        } else if !selection.search_again() {
+            (0, Status::Completed)
+        } else if moved_before_pass.replace(task.moved) == Some(task.moved) {
+            (0, Status::Failed(NO_SOURCE.to_owned()))
+        } else {
+            // The next pass finds the messages that were in flight during this one.
+            (0, Status::Running(selection))
+        };
         Tasks::update(local, queue, |tasks| {
             if let Some(stored) = tasks.iter_mut().find(|stored| stored.id == task.id) {
                 stored.moved += moved;
                 // It may have been cancelled meanwhile.
                 if stored.is_running() {
-                    stored.status = status.clone();
+                    (stored.status, stored.moved_before_pass) = (status.clone(), moved_before_pass);
                 }
             }
             Ok(())
@@ -140,15 +151,6 @@ async fn step(
     action: &Action,
     limit: u64,
 ) -> Result<(u64, Status), Problem> {
-    if selection.left() == 0 {
-        let reason = "some messages remain, because they have no source queue, or it was deleted or closed: specify a DestinationArn";
-        return Ok(
-            match selection.has_remainder(local).await? && *action == Action::Redrive {
-                true => (0, Status::Failed(reason.to_owned())),
-                false => (0, Status::Completed),
-            },
-        );
-    }
     // Otherwise a plain tube of that name would receive the messages.
     if let Action::Move(to) = action
         && !local.read_local(|replica| replica.machine.is_queue(to))?

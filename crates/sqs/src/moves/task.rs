@@ -32,6 +32,8 @@ pub(super) struct Task {
     pub(super) rate: Option<u32>,
     pub(super) to_move: u64,
     pub(super) moved: u64,
+    /// The value of `moved` when the current pass over the queue began; `None` during the first.
+    pub(super) moved_before_pass: Option<u64>,
     pub(super) status: Status,
 }
 

@@ -17,6 +17,8 @@ use crate::{
 };
 
 const RETENTION_SECONDS_MAX: u32 = 14 * 86_400;
+/// Some values are JSON documents, which take many times their size in memory.
+const VALUE_BYTES_MAX: usize = 16 * 1024;
 /// Known attributes that a queue need not have.
 pub(super) const OPTIONAL: [&str; 5] = [
     "Policy",
@@ -73,6 +75,11 @@ pub(super) fn apply(
     attributes: &BTreeMap<String, String>,
 ) -> Result<()> {
     for (name, value) in attributes {
+        if value.len() > VALUE_BYTES_MAX {
+            return Err(Kind::InvalidAttributeValue.error(format!(
+                "the value of {name} exceeds {VALUE_BYTES_MAX} bytes"
+            )));
+        }
         set(endpoint, draft, Attribute { name, value })?;
     }
     match draft.settings.sqs.throughput_per_group && !draft.settings.sqs.dedup_per_group {

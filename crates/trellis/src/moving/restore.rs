@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use trellis_api::{
     Code, Operation,
     consumer::NewConsumer,
-    import::{IMPORTED_BYTES_MAX, ImportedMessages},
+    import::{IMPORTED_MESSAGE_BYTES_MAX, ImportedMessages},
     queues::{Pause, ProposedChange, Queue},
     routes::{ImportMessages, PatchQueue, PauseQueue, PutConsumer, PutQueue},
     settings::{ChangedSettings, Settings, settings_json},
@@ -90,7 +90,7 @@ impl Restore {
                 load.messages += 1;
                 load.bytes += bytes as u64;
 
-                if bytes > IMPORTED_BYTES_MAX {
+                if bytes > IMPORTED_MESSAGE_BYTES_MAX {
                     load.oversized += 1;
                     plan.oversized.insert(job.header.job);
                 }
@@ -194,7 +194,7 @@ impl Restore {
 
     fn check_messages(&mut self, name: &TubeName, load: &Load<'_>) -> Result<(), Failure> {
         if load.oversized > 0 {
-            self.warnings.push(format!("{name}: {} of more than {IMPORTED_BYTES_MAX} bytes will be imported without history", message_count(load.oversized)));
+            self.warnings.push(format!("{name}: {} of more than {IMPORTED_MESSAGE_BYTES_MAX} bytes will be imported without history", message_count(load.oversized)));
         }
         for origin in &load.origins {
             // An origin has the requirements of a dead-letter queue: permission to send, and the same group.

@@ -166,7 +166,7 @@ impl Machine {
             let refill = managed.counters.bucket.empty_until;
             self.due.of_queue(id, refill, managed.counters.retain_at);
             dead_letters.extend(managed.queue.policy.dead_letter_queue.clone());
-            if !managed.queue.notes.is_empty() {
+            if managed.queue.may_have_consumer() {
                 self.noted.insert(id);
             }
             tube.managed = Some(Box::new(managed));

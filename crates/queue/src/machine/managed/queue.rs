@@ -100,16 +100,16 @@ impl Machine {
             notes: Bytes::copy_from_slice(&set.notes),
             deleting: false,
         };
+        match queue.may_have_consumer() {
+            true => self.noted.insert(tube),
+            false => self.noted.remove(&tube),
+        };
         let dead_letters = queue.policy.dead_letter_queue.clone();
         if had.is_none() {
             self.make_queue(tube, queue);
         } else if let Some(managed) = self.managed_mut(tube) {
             managed.queue = queue;
         }
-        match set.notes.is_empty() {
-            true => self.noted.remove(&tube),
-            false => self.noted.insert(tube),
-        };
         let before = had.map(|queue| queue.policy);
         let left = before
             .as_ref()

@@ -86,7 +86,7 @@ impl Machine {
         tubes.filter_map(|tube| Some((&tube.name, &tube.managed.as_ref()?.queue)))
     }
 
-    /// The queues of which the doors have noted something.
+    /// The queues that [may have a consumer](Queue::may_have_consumer).
     pub fn noted(&self) -> impl Iterator<Item = (&TubeName, &Queue)> + '_ {
         self.noted.iter().filter_map(|id| {
             let tube = self.tubes.get(*id)?;

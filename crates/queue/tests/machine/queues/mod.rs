@@ -14,6 +14,7 @@ mod pulling;
 mod random;
 mod retrying;
 mod sending;
+mod sqs;
 mod timing;
 
 use bytes::Bytes;

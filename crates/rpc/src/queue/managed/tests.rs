@@ -52,6 +52,8 @@ fn send() -> Send {
             mode: DedupMode::UntilDone,
             window_ms: 5,
         }),
+        trailer_bytes: 1,
+        in_turn: true,
         ..message.clone()
     };
     Send {
@@ -141,7 +143,7 @@ fn commands() -> Vec<Command> {
             lease: true,
             request: request(),
             only: None,
-            runs: false,
+            runs: true,
         })),
         Command::Settle(Box::new(Settle {
             tube: name("mail"),

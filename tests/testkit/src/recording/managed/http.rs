@@ -48,6 +48,15 @@ impl Request {
         Self::new(method, &format!("queues/{queue}{rest}"))
     }
 
+    /// A request of the SQS protocol. The ports of the workload need no signature.
+    pub(super) fn sqs(action: &str) -> Self {
+        let request = Self {
+            line: "POST /".to_owned(),
+            ..Self::new("POST", "")
+        };
+        request.header("x-amz-target", &format!("AmazonSQS.{action}"))
+    }
+
     pub(super) fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.extend([name, ": ", value, "\r\n"]);
         self

@@ -1,4 +1,4 @@
-//! Plays the checker's managed workload over the HTTP API, WebSockets and the beanstalkd protocol.
+//! Plays the checker's managed workload over the HTTP API, SQS, WebSockets and the beanstalkd protocol.
 
 mod callers;
 mod context;
@@ -7,6 +7,7 @@ mod http;
 mod operator;
 mod producer;
 mod receiver;
+mod sqs;
 mod url_schedule;
 mod websocket;
 mod workers;
@@ -88,8 +89,8 @@ impl Load {
                 let context = Context::begin(shared.clone(), number, scenario, level, self.nodes);
                 running.spawn(async move {
                     let results =
-                        tokio::join!(biased; operator::play(&context), url_schedule::play(&context));
-                    for response in [results.0, results.1].into_iter().filter_map(Result::err) {
+                        tokio::join!(biased; operator::play(&context), url_schedule::play(&context), sqs::play(&context));
+                    for response in [results.0, results.1, results.2].into_iter().filter_map(Result::err) {
                         context.record(Event::Unexpected { response });
                     }
                     context.record(Event::Ended);

@@ -1,0 +1,298 @@
+//! An SQS client with a FIFO queue and a dead-letter queue. It covers the state that only SQS creates: trailers, runs of
+//! one key, delays that keep a key's order, full deduplication windows and move tasks.
+//!
+//! A request that timed out may still arrive later, so the checks allow for a receive whose response nobody sees.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use trellis_checker::history::managed::Event;
+use trellis_types::{Seconds, TubeName};
+use trellis_wire::beanstalk::{self, Reply};
+
+use super::{
+    Place,
+    context::{Context, PATIENCE},
+    http::Request,
+};
+use crate::recording::connection::Connection;
+
+const POLL: Duration = Duration::from_millis(300);
+/// Even and odd messages form two groups.
+const ORDERED: u64 = 6;
+/// The message that becomes a dead letter.
+const POISON: u64 = ORDERED;
+const RECEIVE_COUNT_MAX: u64 = 2;
+
+struct Client<'a, P> {
+    context: &'a Context<P>,
+    queue: String,
+    dead: String,
+}
+
+/// Plays in every fourth scenario. An error describes a response that the protocol does not allow.
+pub(super) async fn play<P: Place>(context: &Context<P>) -> Result<(), String> {
+    if context.level < 3 || context.number % 4 != 1 {
+        return Ok(());
+    }
+    let name = |suffix| format!("{}-{suffix}.fifo", context.scenario.queue.replace('.', "-"));
+    let client = Client {
+        context,
+        queue: name("sqs"),
+        dead: name("sqs-dead"),
+    };
+    context.record(Event::Ballast {
+        messages: ORDERED + 1,
+    });
+    client.send_ordered().await?;
+    client.receive_ordered().await?;
+    client.redrive().await?;
+    client.reserve_poison().await?;
+    for queue in [&client.dead, &client.queue] {
+        client
+            .call(
+                "DeleteQueue",
+                json!({"QueueUrl": queue}),
+                "QueueDoesNotExist",
+            )
+            .await?;
+    }
+    Ok(())
+}
+
+fn arn(queue: &str) -> String {
+    format!("arn:aws:sqs:us-east-1:000000000000:{queue}")
+}
+
+fn number(value: &Value) -> Option<u64> {
+    value.as_str()?.parse().ok()
+}
+
+impl<P: Place> Client<'_, P> {
+    /// Repeats a request until it succeeds, or is refused with the error type `allowed`.
+    async fn call(&self, action: &str, form: Value, allowed: &str) -> Result<Value, String> {
+        loop {
+            let response = self.context.repeat(&Request::sqs(action).json(&form)).await;
+            match response.body["__type"]
+                .as_str()
+                .and_then(|it| it.split_once('#'))
+            {
+                // Memory is short for a while.
+                Some((_, "RequestThrottled")) => sleep(POLL).await,
+                Some((_, kind)) if kind == allowed => return Ok(response.body),
+                _ if response.status == 200 => return Ok(response.body),
+                _ => return Err(format!("{action} {form} was refused: {}", response.body)),
+            }
+        }
+    }
+
+    async fn set(&self, name: &str, value: String) -> Result<(), String> {
+        let form = json!({"QueueUrl": self.queue, "Attributes": {name: value}});
+        self.call("SetQueueAttributes", form, "").await.map(drop)
+    }
+
+    async fn set_receive_count(&self, max: u64) -> Result<(), String> {
+        let policy = json!({"deadLetterTargetArn": arn(&self.dead), "maxReceiveCount": max});
+        self.set("RedrivePolicy", policy.to_string()).await
+    }
+
+    async fn backlog(&self, queue: &str) -> Result<u64, String> {
+        let names = ["", "NotVisible", "Delayed"]
+            .map(|state| format!("ApproximateNumberOfMessages{state}"));
+        let found = self
+            .call(
+                "GetQueueAttributes",
+                json!({"QueueUrl": queue, "AttributeNames": names}),
+                "",
+            )
+            .await?;
+        let counts = names.iter().map(|name| number(&found["Attributes"][name]));
+        counts
+            .sum::<Option<u64>>()
+            .ok_or_else(|| format!("invalid counts: {found}"))
+    }
+
+    /// Returns the sequence number.
+    async fn send(&self, message: u64) -> Result<Value, String> {
+        let form = json!({
+            "QueueUrl": self.queue,
+            "MessageBody": message.to_string(),
+            "MessageGroupId": (message % 2).to_string(),
+            "MessageDeduplicationId": message.to_string(),
+            "MessageAttributes": {"copy": {"DataType": "Number", "StringValue": message.to_string()}},
+        });
+        Ok(self.call("SendMessage", form, "").await?["SequenceNumber"].take())
+    }
+
+    async fn check_duplicate(&self, message: u64, first: &Value) -> Result<(), String> {
+        match self.send(message).await? {
+            second if second.is_string() && second == *first => Ok(()),
+            second => Err(format!(
+                "SQS message {message} was sent as {first} and again as {second}"
+            )),
+        }
+    }
+
+    /// The first message of each group is delayed, and the others are not.
+    async fn send_ordered(&self) -> Result<(), String> {
+        for queue in [&self.dead, &self.queue] {
+            let attributes =
+                json!({"FifoQueue": "true", "DelaySeconds": "2", "VisibilityTimeout": "2"});
+            self.call(
+                "CreateQueue",
+                json!({"QueueName": queue, "Attributes": attributes}),
+                "",
+            )
+            .await?;
+        }
+        for message in 0..ORDERED {
+            if message == 2 {
+                self.set("DelaySeconds", 0.to_string()).await?;
+            }
+            self.check_duplicate(message, &self.send(message).await?)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the messages with their numbers.
+    async fn receive(&self, visibility: u32) -> Result<Vec<(u64, Value)>, String> {
+        let form = json!({
+            "QueueUrl": self.queue,
+            "MaxNumberOfMessages": 2 + self.context.number % 3,
+            "VisibilityTimeout": visibility,
+            "WaitTimeSeconds": 1,
+            "AttributeNames": ["All"],
+            "MessageAttributeNames": ["All"],
+        });
+        let response = self.call("ReceiveMessage", form, "").await?;
+        let check = |message: &Value| {
+            let copies = [
+                &message["MessageAttributes"]["copy"]["StringValue"],
+                &message["Attributes"]["MessageDeduplicationId"],
+            ];
+            let is_intact = copies == [&message["Body"]; 2]
+                && message["Attributes"]["ApproximateFirstReceiveTimestamp"].is_string();
+            let found = number(&message["Body"]).filter(|_| is_intact);
+            Ok((
+                found.ok_or_else(|| format!("an SQS message is damaged: {message}"))?,
+                message.clone(),
+            ))
+        };
+        response["Messages"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(check)
+            .collect()
+    }
+
+    async fn receive_ordered(&self) -> Result<(), String> {
+        let mut seen = BTreeSet::new();
+        while self.backlog(&self.queue).await? > 0 {
+            let mut entries = Vec::new();
+            for (number, message) in self.receive(2).await? {
+                if number >= 2 && !seen.contains(&(number - 2)) {
+                    return Err(format!(
+                        "SQS message {number} overtook an earlier one; received so far: {seen:?}"
+                    ));
+                }
+                seen.insert(number);
+                entries.push(
+                    json!({"Id": number.to_string(), "ReceiptHandle": message["ReceiptHandle"]}),
+                );
+            }
+            // An entry fails if the cluster was restored meanwhile, and its message then returns.
+            if !entries.is_empty() {
+                self.call(
+                    "DeleteMessageBatch",
+                    json!({"QueueUrl": self.queue, "Entries": entries}),
+                    "",
+                )
+                .await?;
+            }
+        }
+        match seen.len() as u64 {
+            ORDERED => Ok(()),
+            _ => Err(format!("SQS messages were lost; received: {seen:?}")),
+        }
+    }
+
+    /// Lets a message die, and returns it with a move task.
+    async fn redrive(&self) -> Result<(), String> {
+        self.set_receive_count(RECEIVE_COUNT_MAX).await?;
+        let sequence_number = self.send(POISON).await?;
+        while self.backlog(&self.dead).await? == 0 {
+            for (found, message) in self.receive(0).await? {
+                let count = number(&message["Attributes"]["ApproximateReceiveCount"]);
+                if found != POISON || count.is_none_or(|count| count > RECEIVE_COUNT_MAX) {
+                    return Err(format!(
+                        "an SQS message was deleted or should be dead: {message}"
+                    ));
+                }
+            }
+        }
+        self.check_duplicate(POISON, &sequence_number).await?;
+        self.set_receive_count(1_000).await?;
+        let source = json!({"SourceArn": arn(&self.dead)});
+        // An earlier try may have started it.
+        self.call(
+            "StartMessageMoveTask",
+            source.clone(),
+            "UnsupportedOperation",
+        )
+        .await?;
+        loop {
+            let tasks = self
+                .call("ListMessageMoveTasks", source.clone(), "")
+                .await?;
+            match tasks["Results"][0]["Status"].as_str() {
+                Some("RUNNING") => sleep(POLL).await,
+                Some("COMPLETED") => break,
+                _ => return Err(format!("a move task did not complete: {tasks}")),
+            }
+        }
+        match (
+            self.backlog(&self.dead).await?,
+            self.backlog(&self.queue).await?,
+        ) {
+            (0, 1) => Ok(()),
+            (dead, live) => Err(format!(
+                "a completed move task left {dead} dead letters and {live} messages"
+            )),
+        }
+    }
+
+    /// A beanstalkd worker must get the body without its trailer.
+    async fn reserve_poison(&self) -> Result<(), String> {
+        let reserve = async || {
+            let mut connection =
+                Connection::open(&self.context.shared.place, self.context.next_node())
+                    .await
+                    .ok()?;
+            connection
+                .watch(&[TubeName::parse(self.queue.as_bytes()).ok()?], PATIENCE)
+                .await
+                .ok()?;
+            match connection
+                .ask(beanstalk::Request::ReserveWithTimeout(Seconds(1)), PATIENCE)
+                .await
+            {
+                Ok(Reply::Reserved { body, .. }) => Some(body),
+                _ => None,
+            }
+        };
+        loop {
+            match reserve().await {
+                Some(body) if body == POISON.to_string() => return Ok(()),
+                Some(body) => {
+                    return Err(format!(
+                        "a beanstalkd worker got the SQS message as {body:?}"
+                    ));
+                }
+                None => sleep(POLL).await,
+            }
+        }
+    }
+}
