@@ -15,7 +15,7 @@ SEED ?= 1
 SECONDS ?= 60
 CRATES ?= service
 
-.PHONY: help run test quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check
+.PHONY: help run test quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check sqs-check bench-sqs
 
 define HELP
 Build and run
@@ -42,6 +42,8 @@ Longer tests
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
+  sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
+                   Spring Cloud AWS and Terraform
   memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
   sim              Simulate whole nodes with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
@@ -61,6 +63,7 @@ Benchmarks (BENCH="..." passes further arguments)
                    LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3)
   bench-scale      Measure with many tubes, connections and jobs (ONLY="ready storms" JOBS=10000000 GONE=5000000 MINUTES=10)
   bench-history    Measure lookups, memory and throughput with message history; 10 minutes, needs root (BASELINE=binary)
+  bench-sqs        Compare the SQS protocol with ElasticMQ and the HTTP API; 5 minutes, needs Java 17 and Maven
   bench-micro      Measure the time and allocations of apply, encoding, decoding and the log (BENCH="apply put")
 endef
 
@@ -124,9 +127,9 @@ check-dashboard:
 check-scripts:
 	@sh tests/scripts/install.sh scripts
 	@. tests/scripts/cache.sh; actionlint
-	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh
+	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh tests/sqs/run.sh
 	@sh tests/scripts/install.sh python
-	@. tests/scripts/cache.sh; for directory in tests/memory tests/openapi; do \
+	@. tests/scripts/cache.sh; for directory in tests/memory tests/openapi tests/sqs; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done
 
@@ -151,6 +154,10 @@ compose-check: build
 
 api-check: build
 	@. tests/scripts/cache.sh; EXAMPLES=$(or $(EXAMPLES),30) SEED=$(SEED) sh tests/scripts/api.sh "$$CARGO_TARGET_DIR/release/trellis"
+
+sqs-check: build
+	@. tests/scripts/cache.sh; SQS_MESSAGES=100000 sh tests/sqs/run.sh "$$CARGO_TARGET_DIR/release/trellis"
+	@. tests/scripts/cache.sh; sh tests/sqs/tools/run.sh "$$CARGO_TARGET_DIR/release/trellis"
 
 memory-check: build
 	@sh tests/scripts/install.sh memory
@@ -194,6 +201,9 @@ bench-scale: build
 	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/release/trellis-bench" scale --trellis "$$CARGO_TARGET_DIR/release/trellis" \
 		$(if $(ONLY),--only "$(ONLY)") $(if $(JOBS),--jobs $(JOBS)) $(if $(GONE),--gone $(GONE)) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(BENCH)
+
+bench-sqs: build
+	@sh tests/scripts/bench_sqs.sh $(BENCH)
 
 bench-micro:
 	@sh tests/scripts/install.sh build

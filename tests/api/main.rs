@@ -14,6 +14,7 @@ mod mixed_groups;
 mod overload;
 mod retries;
 mod routes;
+mod sqs;
 mod webhooks;
 mod work;
 mod worker;

@@ -4,7 +4,8 @@
 #   sh tests/scripts/install.sh rust       a Rust toolchain in the build cache, unless the system has a recent one
 #   sh tests/scripts/install.sh build      rust, a C++ compiler, libclang and nc
 #   sh tests/scripts/install.sh test       build, and the services and tools that the tests use
-#   sh tests/scripts/install.sh clients    test, the client libraries of six languages, and a browser
+#   sh tests/scripts/install.sh clients    test, sqs, the client libraries of six languages, and a browser
+#   sh tests/scripts/install.sh sqs        HAProxy and the Python packages of tests/sqs
 #   sh tests/scripts/install.sh nextest    build, and the test runner
 #   sh tests/scripts/install.sh dashboard  Node.js and the npm packages that check the dashboard
 #   sh tests/scripts/install.sh deploy     the tools that check deploy/: promtool, HAProxy, dpkg-dev, Helm, Python packages
@@ -147,6 +148,15 @@ install_clients() {
     # shellcheck disable=SC2046
     [ -n "${CHROMIUM:-}" ] || has google-chrome || apt_install $(missing_tools chromium=chromium)
     install_dashboard
+    install_sqs
+}
+
+install_sqs() {
+    PATH=$PATH:/usr/sbin
+    # shellcheck disable=SC2046
+    apt_install $(missing_tools ip=iproute2 unshare=util-linux)
+    has haproxy || without_services apt_install haproxy
+    install_venv sqs tests/sqs/requirements.txt
 }
 
 install_dashboard() {
@@ -192,18 +202,22 @@ install_helm() {
         die "missing: Helm, which nobody here has; install it (helm.sh) and run again"
 }
 
-# The schemas of Kubernetes' objects are a Python package.
-install_python() {
+# install_venv NAME REQUIREMENTS creates a Python environment in the build cache, unless it is up to date.
+install_venv() {
+    place=$BUILD_CACHE/$1
+    cmp -s "$2" "$place/requirements.txt" && "$place/bin/python" -c '' 2>/dev/null && return 0
     # shellcheck disable=SC2046
     apt_install $(missing_tools python3=python3) $(python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv)
-    wanted=deploy/tests/requirements.txt
-    if ! cmp -s $wanted "$BUILD_CACHE/deploy/requirements.txt"; then
-        say "install: pip install --requirement $wanted"
-        rm -rf "$BUILD_CACHE/deploy"
-        python3 -m venv "$BUILD_CACHE/deploy" && "$BUILD_CACHE/deploy/bin/pip" install --quiet --requirement $wanted >&2 ||
-            die "pip can't install what $wanted names"
-        cp $wanted "$BUILD_CACHE/deploy/"
-    fi
+    say "install: pip install --requirement $2"
+    rm -rf "$place"
+    python3 -m venv "$place" && "$place/bin/pip" install --quiet --disable-pip-version-check --requirement "$2" >&2 ||
+        die "pip can't install what $2 names"
+    cp "$2" "$place/requirements.txt"
+}
+
+# The schemas of Kubernetes' objects are a Python package.
+install_python() {
+    install_venv deploy deploy/tests/requirements.txt
 }
 
 install_deploy() {
@@ -292,6 +306,7 @@ case $group in
     build) install_build ;;
     test) install_build; install_test ;;
     clients) install_build; install_test; install_clients ;;
+    sqs) install_sqs ;;
     nextest) install_build; install_nextest ;;
     dashboard) install_dashboard ;;
     deploy) install_deploy ;;
@@ -301,5 +316,5 @@ case $group in
     memory) install_memory ;;
     peers) install_peers ;;
     managed) install_managed ;;
-    *) die "unknown group '$group': rust, build, test, clients, nextest, dashboard, deploy, package, scripts, python, memory, peers or managed" ;;
+    *) die "unknown group '$group': rust, build, test, clients, sqs, nextest, dashboard, deploy, package, scripts, python, memory, peers or managed" ;;
 esac
