@@ -176,15 +176,15 @@ def test_import_keeps_message_attributes_and_fifo_order(target: Cluster, backup:
     check_order(receive(sqs, "ordered.fifo", len(ORDERED)))
 
 
-@pytest.mark.parametrize(
-    ("tube", "flags", "bodies"),
-    [("contents", ["--jobs-only"], [body for body, _ in CONTENTS]), ("large", [], [LARGE])],
-    ids=["jobs-only", "too-large-for-the-api"],
-)
-def test_plain_copy_has_exact_bodies_and_reports_the_loss(
-    target: Cluster, backup: Backup, tube: str, flags: list[str], bodies: list[str]
-) -> None:
-    report = import_backup(target, backup, f"--tube={tube}", *flags)
+def test_import_keeps_the_largest_message_whole(target: Cluster, backup: Backup) -> None:
+    import_backup(target, backup, "--tube=large")
+    [large] = receive(target.client(), "large", 1)
+    assert (large["Body"], large["MessageAttributes"]) == (LARGE, ATTRIBUTES)
+
+
+def test_plain_copy_has_exact_bodies_and_reports_the_loss(target: Cluster, backup: Backup) -> None:
+    tube, bodies = "contents", [body for body, _ in CONTENTS]
+    report = import_backup(target, backup, f"--tube={tube}", "--jobs-only")
     [loss] = [line for line in report["lost"] if "SQS attributes" in line]
     assert tube in loss
     assert str(len(bodies)) in loss

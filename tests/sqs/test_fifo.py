@@ -230,3 +230,8 @@ def test_a_repeated_receive_attempt_does_not_return_a_deleted_message(fifo):
     fifo.send(MessageGroupId="g")
     fifo.delete(fifo.receive_one(ReceiveRequestAttemptId="attempt"))
     assert fifo.receive(1, ReceiveRequestAttemptId="attempt") == []
+
+
+def test_a_standard_queue_refuses_a_receive_attempt_id(queue):
+    with raises(INVALID):
+        queue.receive(1, ReceiveRequestAttemptId="attempt")

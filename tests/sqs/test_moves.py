@@ -173,3 +173,14 @@ def test_invalid_requests_are_refused(sqs, name, dead, source, absent):
         with raises(INVALID):
             request()
     assert sqs.list_message_move_tasks(SourceArn=dead.arn)["Results"] == []
+
+
+def test_a_task_returns_for_a_message_that_was_in_flight(dead, source):
+    dead_letter(source, [str(i) for i in range(5)])
+    inspected = dead.receive_one(VisibilityTimeout=600)
+    start(dead, MaxNumberOfMessagesPerSecond=1)
+    # The search has then passed the oldest message.
+    wait_for("a moved message", lambda: latest(dead)["ApproximateNumberOfMessagesMoved"] > 0)
+    dead.change_visibility(inspected, 0)
+    assert finished(dead)["Status"] == "COMPLETED"
+    assert source.counts() == (5, 0, 0)

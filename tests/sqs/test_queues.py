@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import ACCOUNT
-from helpers import INVALID, MIB, MISSING, Queue, bodies, raises
+from helpers import INVALID, MIB, MISSING, Queue, bodies, call, raises
 
 RANGES = {
     "DelaySeconds": (0, 900),
@@ -322,3 +322,12 @@ def test_emptying_a_source_keeps_its_dead_letters(sqs, queue, name, action):
     source.change_visibility(source.receive_one(), 0)
     getattr(sqs, action)(QueueUrl=source.url)
     assert bodies(queue.receive()) == ["dead"]
+
+
+def test_deeply_nested_input_is_refused_before_it_is_parsed(cluster, queue):
+    nested = json.loads('{"":' * 100 + "0" + "}" * 100)
+    response = call(cluster, "GetQueueAttributes", {"QueueUrl": queue.url, "Other": [nested] * 30})
+    assert response.error == (400, INVALID)
+    assert "JSON values" in response.json()["message"]
+    with raises("InvalidAttributeValue"):
+        queue.set(RedrivePolicy=json.dumps({"maxReceiveCount": [nested] * 40}))
