@@ -43,7 +43,7 @@ Longer tests
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
-                   Spring Cloud AWS and Terraform
+                   Spring Cloud AWS and Terraform; 20 minutes, needs micromamba, npm and Maven
   memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
   sim              Simulate whole nodes with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
@@ -127,7 +127,7 @@ check-dashboard:
 check-scripts:
 	@sh tests/scripts/install.sh scripts
 	@. tests/scripts/cache.sh; actionlint
-	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh tests/sqs/run.sh
+	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh
 	@sh tests/scripts/install.sh python
 	@. tests/scripts/cache.sh; for directory in tests/memory tests/openapi tests/sqs; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
