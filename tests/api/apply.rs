@@ -127,7 +127,7 @@ fn a_file_that_is_refused_half_way_leaves_no_queue_with_other_rules() {
         let each = names.iter().zip(next).enumerate();
         let each = each.map(|(at, (name, next))| {
             // More than a queue may forgive.
-            let retries = if refused == Some(at) { 1_000 } else { 7 };
+            let retries = if refused == Some(at) { 1_001 } else { 7 };
             queue(name, retries, next)
         });
         each.collect::<String>()

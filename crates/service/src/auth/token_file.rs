@@ -395,7 +395,7 @@ mod tests {
             |from: &str, to: &str| parse(good.replace(from, to).as_bytes()).expect_err(to);
         assert_eq!(
             changed("name", "nam"),
-            ", line 3: unknown field `nam`, expected one of `id`, `name`, `rights`, `sha256`, `until`"
+            ", line 3: unknown field `nam`, expected one of `id`, `name`, `rights`, `sha256`, `sqs_salt`, `until`"
         );
         assert!(
             changed("\"read\"", "\"reed\"")

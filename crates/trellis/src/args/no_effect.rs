@@ -54,7 +54,7 @@ const REFUSALS: &[(&str, &str)] = &[
         "already",
     ),
     (
-        "queues set work --max-retries 500 --dead-letter-queue other --create-dead-letter-queue",
+        "queues set work --max-retries 5000 --dead-letter-queue other --create-dead-letter-queue",
         "max_retries",
     ),
     (
