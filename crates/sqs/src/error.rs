@@ -5,7 +5,7 @@ use serde_json::json;
 use trellis_api::{Code, Problem, RawResponse};
 use trellis_service::Denied;
 
-use crate::json::response;
+use crate::response::encode;
 
 /// Messages quote the client's input, which may be large.
 const MESSAGE_BYTES_MAX: usize = 1_000;

@@ -1,10 +1,8 @@
-//! The encoding of requests and responses.
+//! Parses requests and checks their parameters.
 
 use std::ops::RangeInclusive;
 
-use http::{HeaderValue, header};
 use serde::{Serialize, de::DeserializeOwned};
-use trellis_api::RawResponse;
 
 use crate::error::{Kind, Result, invalid, missing};
 
@@ -59,16 +57,6 @@ fn count_values(json: &[u8]) -> usize {
         }
     }
     count
-}
-
-pub(crate) fn response(body: &impl Serialize) -> RawResponse {
-    // No response has a map with keys other than strings, so this cannot fail.
-    let mut response = RawResponse::new(serde_json::to_vec(body).unwrap_or_default().into());
-    let content_type = HeaderValue::from_static("application/x-amz-json-1.0");
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, content_type);
-    response
 }
 
 /// Checks the range of an optional parameter.

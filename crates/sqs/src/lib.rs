@@ -13,6 +13,7 @@ mod metrics;
 mod moves;
 mod peer;
 mod queues;
+mod response;
 mod signature;
 
 pub use action::{Action, is_request};
