@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import ACCOUNT
-from helpers import INVALID, MIB, MISSING, Queue, bodies, call, raises
+from helpers import INVALID, MIB, MISSING, Queue, bodies, call, raises, send_http
 
 RANGES = {
     "DelaySeconds": (0, 900),
@@ -331,3 +331,9 @@ def test_deeply_nested_input_is_refused_before_it_is_parsed(cluster, queue):
     assert "JSON values" in response.json()["message"]
     with raises("InvalidAttributeValue"):
         queue.set(RedrivePolicy=json.dumps({"maxReceiveCount": [nested] * 40}))
+
+
+def test_a_presigned_url_is_refused(sqs, queue):
+    url = sqs.generate_presigned_url("send_message", Params={"QueueUrl": queue.url, "MessageBody": "body"})
+    assert send_http("GET", url, {}).error == (400, "AWS.SimpleQueueService.UnsupportedOperation")
+    assert queue.counts() == (0, 0, 0)

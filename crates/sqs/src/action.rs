@@ -73,10 +73,11 @@ impl Action {
 pub fn is_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     let path = uri.path().as_bytes();
     let is_queue_path = path.get(13) == Some(&b'/') && path[1..13].iter().all(u8::is_ascii_digit);
-    let names_action = || {
+    let has_sqs_query = || {
         let mut parameters = uri.query().unwrap_or_default().split('&');
-        parameters.any(|parameter| parameter.starts_with("Action="))
+        // A presigned URL of the JSON protocol names no action, and must not get the dashboard.
+        parameters.any(|it| it.starts_with("Action=") || it.starts_with("X-Amz-Algorithm="))
     };
     (path == b"/" || is_queue_path)
-        && (method == Method::POST || names_action() || headers.contains_key(TARGET_HEADER))
+        && (method == Method::POST || has_sqs_query() || headers.contains_key(TARGET_HEADER))
 }

@@ -13,7 +13,7 @@ use crate::{
     error::{Error, Kind, Result},
     json::{self, Empty},
     messages::{receive, send, settle},
-    moves, queues,
+    moves, queues, response,
 };
 
 /// Executes a request in the group that owns its queue. The response may be a `Problem`.
@@ -80,7 +80,7 @@ fn start<'a>(cx: &'a Context<'a>, body: &'a [u8]) -> BoxFuture<'a, Result<RawRes
             match cx.action {
                 // It attaches a memory permit to its response.
                 Action::ReceiveMessage => Box::pin(async move { receive::receive(cx, json::parse(body)?).await }),
-                $(Action::$action => Box::pin(async move { Ok(json::response(&$function(cx, json::parse(body)?).await?)) }),)+
+                $(Action::$action => Box::pin(async move { Ok(response::encode(&$function(cx, json::parse(body)?).await?)) }),)+
             }
         };
     }

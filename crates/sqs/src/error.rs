@@ -143,7 +143,7 @@ impl Error {
         let (kind, message) = self.into_parts();
         let (name, status, code) = kind.parts();
         let mut response =
-            response(&json!({"__type": format!("com.amazonaws.sqs#{name}"), "message": message}));
+            encode(&json!({"__type": format!("com.amazonaws.sqs#{name}"), "message": message}));
         *response.status_mut() =
             StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let fault = if kind.is_sender_fault() {

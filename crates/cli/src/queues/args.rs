@@ -80,7 +80,7 @@ pub enum QueuesCommand {
     ///
     /// Given a queue name instead of an ID, this is the same as `stats`.
     Show {
-        /// Message ID, such as msg_41, or the ID of a beanstalkd job.
+        /// Message ID, such as msg_41, an SQS MessageId, or the ID of a beanstalkd job.
         id: String,
         #[arg(long, value_name = "TIME", value_parser = range, hide = true)]
         range: Option<Range>,

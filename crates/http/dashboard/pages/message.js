@@ -120,7 +120,7 @@ function Facts({ message, name, cluster }) {
     <dt>Priority</dt><dd>${count(message.priority)}</dd>
     ${(message.key || message.labels) && html`<dt>Key and labels</dt><dd><${Tags} name=${queue} state=${state} message=${message} /></dd>`}
     ${message.attributes && html`<dt>SQS attributes</dt>
-    <dd>${Object.entries(message.attributes).map(([key, { type, value }]) => html`<div>${key} (${type}): <code>${value}</code></div>`)}</dd>`}
+    <dd>${Object.entries(message.attributes).map(([key, { type, value }]) => html`<div>${key} (${type}): <code title=${value}>${value.length > 200 ? `${value.slice(0, 200)}…` : value}</code></div>`)}</dd>`}
     ${died && html`<dt>Source queue</dt><dd><a href=${to(['queues', died.queue])}>${died.queue}</a>, <${Moment} at=${died.at} /></dd>`}
   </dl>`;
 }

@@ -29,12 +29,13 @@ use super::{
 use crate::{
     context::Context,
     error::{Result, invalid},
-    json::{self, within},
+    json::within,
     queues::{
         lookup,
         read::NumberedNames,
         settings::{Settings, VISIBILITY_SECONDS_MAX, WAIT_SECONDS_MAX},
     },
+    response,
 };
 
 const MESSAGES_MAX: u32 = 10;
@@ -155,7 +156,7 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         .into_iter()
         .map(|message| renderer.message(message))
         .collect();
-    Ok(json::response(&Received { messages }).map(|body| leased.permit.attach(body)))
+    Ok(response::encode(&Received { messages }).map(|body| leased.permit.attach(body)))
 }
 
 fn request_id(cx: &Context<'_>, attempt_id: &str) -> Result<Request> {

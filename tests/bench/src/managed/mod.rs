@@ -49,7 +49,7 @@ pub(crate) struct ManagedArgs {
     #[arg(long)]
     elasticmq: Option<PathBuf>,
     /// Seconds of load on ElasticMQ before its first measurement.
-    #[arg(long, default_value_t = 60.0)]
+    #[arg(long, default_value_t = 100.0)]
     jvm_warm_up: f64,
 }
 
