@@ -277,6 +277,16 @@ bugs! {
         does: "A cycle of dead-letter queues is accepted.",
         like: "Dead letters that go round for ever.",
     }
+    KeyDelayIgnored {
+        "key-delay-ignored",
+        does: "A FIFO message does not wait for a delayed earlier message of its group.",
+        like: "Messages are reordered when a queue's delay is reduced.",
+    }
+    RunSkipsMessage {
+        "run-skips-message",
+        does: "A receive of several messages of one FIFO group continues with the last one instead of the next.",
+        like: "Messages are reordered within a batch.",
+    }
 }
 
 impl Bug {

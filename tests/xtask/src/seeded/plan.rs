@@ -54,6 +54,8 @@ pub(super) fn story(bug: Bug) -> (Instrument, &'static str) {
         Bug::RequestForgotten => (Machine, "a_repeated_request_gets_the_same_ids_and_tries_again_what_was_refused"),
         Bug::ExpiresEarly => (Machine, "messages_that_are_too_old_go_and_never_early"),
         Bug::LoopUnseen => (Machine, "no_sequence_of_policies_makes_a_loop_and_a_named_queue_stays"),
+        Bug::KeyDelayIgnored => (Machine, "a_message_in_turn_waits_for_the_delayed_messages_of_its_key"),
+        Bug::RunSkipsMessage => (Machine, "a_run_takes_one_key_first_and_blocks_it_until_all_are_settled"),
     }
 }
 
@@ -80,6 +82,7 @@ pub(super) fn instruments(bug: Bug) -> &'static [Instrument] {
         | Bug::RequestForgotten
         | Bug::ExpiresEarly
         | Bug::LoopUnseen => &[Machine],
+        Bug::KeyDelayIgnored | Bug::RunSkipsMessage => &[Machine, Simulation],
         Bug::DeliversWithoutLease | Bug::LeaseOutlivesItsEnd => &[NodeUnits, Model],
         // Of several groups.
         Bug::StaleJobTold | Bug::TakesEverywhere => &[NodeUnits],

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use trellis_types::{JobId, Timestamp, TubeName};
+use trellis_types::{
+    JobId, Timestamp, TubeName,
+    seeded::{Bug, planted},
+};
 
 use super::{
     super::{Machine, jobs::Standing},
@@ -87,7 +90,12 @@ impl Machine {
         if managed.is_held_back(self.tubes.get(tube)?.reserved) {
             return None;
         }
-        managed.by_arrival.first_ready(self.lane_of(previous)?)
+        let lane = self.lane_of(previous)?;
+        if planted(Bug::RunSkipsMessage) {
+            let mut ready = managed.by_arrival.ready.iter();
+            return ready.rfind(|it| it.0 == lane).map(|it| it.2);
+        }
+        managed.by_arrival.first_ready(lane)
     }
 
     /// A queue's keyed messages in one phase or all, key by key in order of arrival. Bounds as in [`Self::messages`].

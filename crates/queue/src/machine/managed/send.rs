@@ -154,11 +154,12 @@ impl Machine {
             self.remember_message(name, dedup, id);
         }
         let order = self.order_number(tube, message.order);
+        let in_turn = message.in_turn && !planted(Bug::KeyDelayIgnored);
         let state = match imported.is_some_and(|it| it.buried) {
             true => JobState::Buried {
                 sequence: self.take_sequence(),
             },
-            false => match self.last_delay_of_key(id).filter(|_| message.in_turn) {
+            false => match in_turn.then(|| self.last_delay_of_key(id)).flatten() {
                 // Also if that time has passed: the earlier message may still wait for its timer.
                 Some(until) => JobState::Delayed {
                     until: until.max(self.meta.now.after_ms(message.delay_ms)),
