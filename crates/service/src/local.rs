@@ -305,14 +305,19 @@ impl LocalQueues {
     pub async fn require_level_3(&self, feature: &str) -> Result<(), Problem> {
         if !self.at_level_3() {
             self.catch_up_shared().await?;
-            if !self.at_level_3() {
-                let detail = format!(
-                    "{feature} requires feature level 3: upgrade all nodes and run `trellis upgrade finish`"
-                );
-                return Err(Problem::new(Code::UpgradeUnfinished, detail));
-            }
         }
-        Ok(())
+        self.require_applied_level_3(feature)
+    }
+
+    /// As [`Self::require_level_3`], for a caller that has already caught up with the leader.
+    pub(crate) fn require_applied_level_3(&self, feature: &str) -> Result<(), Problem> {
+        if self.at_level_3() {
+            return Ok(());
+        }
+        let detail = format!(
+            "{feature} requires feature level 3: upgrade all nodes and run `trellis upgrade finish`"
+        );
+        Err(Problem::new(Code::UpgradeUnfinished, detail))
     }
 
     /// See [`Core::report_incident`].

@@ -8,10 +8,7 @@ use trellis_api::{
     routes,
     send::SentMessages,
 };
-use trellis_queue::{
-    LEVEL_3,
-    managed::{self, Imported, ImportedDeath, Order, Reason},
-};
+use trellis_queue::managed::{self, Imported, ImportedDeath, Order, Reason};
 use trellis_types::{Priority, Seconds, limits};
 
 use super::send::{check_labels, decode_body, respond};
@@ -49,19 +46,12 @@ pub(crate) async fn import(
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("messages"));
     }
     let name = queue.clone();
-    let found = cx.local.read_linearizable(move |replica| {
-        (
-            replica.machine.feature_level(),
-            replica.machine.is_queue(&name),
-        )
-    });
-    let (level, exists) = found.await?;
-    if level < LEVEL_3 {
-        let detail = format!(
-            "the cluster is at feature level {level}, and importing message history requires level {LEVEL_3}: upgrade all nodes and run `trellis upgrade finish`"
-        );
-        return Err(Problem::new(Code::UpgradeUnfinished, detail));
-    }
+    let exists = cx
+        .local
+        .read_linearizable(move |replica| replica.machine.is_queue(&name))
+        .await?;
+    cx.local
+        .require_applied_level_3("importing message history")?;
     if !exists {
         return Err(Problem::no_queue(queue.as_str()));
     }

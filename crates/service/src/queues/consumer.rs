@@ -10,7 +10,7 @@ use trellis_api::{
 use trellis_push::{
     Consumer as StoredConsumer, Headers, Kind, Notes, Schedule, Secret, url_origin,
 };
-use trellis_queue::{LEVEL_3, managed::Policy};
+use trellis_queue::managed::Policy;
 use trellis_types::TubeName;
 
 use super::{render, settings::update};
@@ -211,16 +211,7 @@ async fn check_level_3_option(
         let detail = format!("only the kind \"url\" accepts `{field}`");
         return Err(Problem::contradiction(field, &detail));
     }
-    let level = local
-        .read_linearizable(|replica| replica.machine.feature_level())
-        .await?;
-    if level < LEVEL_3 {
-        let detail = format!(
-            "the cluster is at feature level {level}, and `{field}` requires level {LEVEL_3}: upgrade all nodes and run `trellis upgrade finish`"
-        );
-        return Err(Problem::new(Code::UpgradeUnfinished, detail));
-    }
-    Ok(())
+    local.require_level_3(&format!("`{field}`")).await
 }
 
 /// The result of [`put_schedule_queue`].

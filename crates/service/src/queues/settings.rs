@@ -131,15 +131,11 @@ pub(super) fn check_fifo(
     }
 }
 
-/// Raising the feature level ends the possibility of a rollback, so no setting does that as a side effect.
 pub(super) fn check_level(local: &LocalQueues, policy: &Policy) -> Result<(), Problem> {
-    if policy.level() < LEVEL_3 || local.at_level_3() {
-        return Ok(());
+    match policy.level() < LEVEL_3 {
+        true => Ok(()),
+        false => local.require_applied_level_3("message history"),
     }
-    let detail = format!(
-        "message history requires feature level {LEVEL_3}: upgrade all nodes and run `trellis upgrade finish`"
-    );
-    Err(Problem::new(Code::UpgradeUnfinished, detail))
 }
 
 async fn change(
