@@ -2,6 +2,7 @@
 
 import datetime
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
@@ -155,6 +156,22 @@ def test_a_replicated_key_works_at_once_and_until_it_is_revoked(cluster, queue):
         with raises("InvalidClientTokenId"):
             poll.result()
     wait_at_all_nodes(cluster, key, "InvalidClientTokenId")
+
+
+def test_a_long_poll_gets_no_message_that_was_sent_after_its_key_was_revoked(cluster, queue):
+    queue.set(VisibilityTimeout=600)
+    key = cluster.create_key([f"consume:{queue.name}"])
+    with ThreadPoolExecutor() as pool:
+        poll = pool.submit(Queue(cluster.client(key), queue.name).receive, WaitTimeSeconds=20)
+        wait_for_long_poll(cluster, queue)
+        # A node checks a key again only after it has trusted it for half a second.
+        time.sleep(0.5)
+        cluster.cli("token", "revoke", key.name)
+        queue.send()
+        with raises("InvalidClientTokenId"):
+            poll.result()
+    message = queue.receive_one(MessageSystemAttributeNames=["ApproximateReceiveCount"])
+    assert message["Attributes"] == {"ApproximateReceiveCount": "1"}
 
 
 def test_a_key_in_the_access_file_works_until_it_is_revoked(cluster, queue):

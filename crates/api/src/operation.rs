@@ -65,6 +65,18 @@ pub struct Route {
     pub placement: Placement,
     /// Whether `If-Match` and `If-None-Match` apply.
     pub is_conditional: bool,
+    /// Whether its request may exceed the usual size limit.
+    pub is_large: bool,
+}
+
+impl Route {
+    /// The size limit of its request body.
+    pub fn request_bytes_max(&self) -> usize {
+        match self.is_large {
+            true => crate::import::IMPORT_REQUEST_BYTES_MAX,
+            false => trellis_types::limits::API_REQUEST_BYTES_MAX,
+        }
+    }
 }
 
 /// The queues on which a route requires its permission.

@@ -76,6 +76,7 @@ macro_rules! routes {
                         scope: Scope::$scope,
                         placement: Placement::$placement,
                         is_conditional: false,
+                        is_large: false,
                     };
                     $(route.$flag = true;)*
                     route
@@ -169,7 +170,7 @@ routes! {
     /// The queue's limits apply, and each message has its own
     /// `status`. Requires feature level 3 and does not raise the level.
     ImportMessages(TubeName, (), ImportedMessages) -> SentMessages {
-        post "/v1/queues/{queue}/import", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/import", Admin on Queue at QueueOwner, is_large;
         import_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = ImportedMessages)
         200 (body = SentMessages)
     }

@@ -120,20 +120,19 @@ impl QueueService {
             return response;
         };
         if let (Ok(queue), Ok(pulled)) = (TubeName::decode(&params), parse_response(&response)) {
-            Box::pin(self.release(queue, pulled)).await;
+            let PulledMessages { messages, .. } = pulled;
+            let leases = messages.into_iter().filter_map(|it| it.lease_id);
+            Box::pin(self.release(queue, leases.map(Lease).collect())).await;
         }
         problem.into()
     }
 
-    /// Returns leases that no client will receive.
-    async fn release(&self, queue: TubeName, pulled: PulledMessages) {
-        let leases = pulled
-            .messages
-            .into_iter()
-            .filter_map(|message| message.lease_id);
+    /// Returns leases that no client will receive, in whichever group owns the queue.
+    pub async fn release(&self, queue: TubeName, leases: Vec<Lease>) {
         let release: Vec<_> = leases
-            .map(|lease| Release {
-                lease_id: Lease(lease),
+            .into_iter()
+            .map(|lease_id| Release {
+                lease_id,
                 delay_s: None,
             })
             .collect();

@@ -44,7 +44,7 @@ pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
 }
 
 /// `None` if the action has no queue or the request is invalid. Executing it in this group then reports the error.
-fn queue_of(cx: &Context<'_>, body: &[u8]) -> Option<TubeName> {
+pub(crate) fn queue_of(cx: &Context<'_>, body: &[u8]) -> Option<TubeName> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
     struct Subject {

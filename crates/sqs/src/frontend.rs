@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts};
 use tokio::time::sleep;
 use trellis_api::{Code, Problem, RawResponse};
-use trellis_service::{Authenticator, Caller, LocalQueues, VERIFY_INTERVAL};
+use trellis_service::{Authenticator, Caller, QueueService, VERIFY_INTERVAL};
 
 use crate::{
     action::{Action, TARGET_HEADER},
@@ -14,14 +14,14 @@ use crate::{
     dispatch,
     endpoint::{Endpoint, SqsSettings},
     error::{Error, Kind, Result, code_of, query_protocol_refusal},
-    messages::content::is_trace_header,
+    messages::{content::is_trace_header, receive},
     metrics,
     signature::Authorization,
 };
 
 /// The SQS protocol on one port.
 pub struct Frontend {
-    local: LocalQueues,
+    service: QueueService,
     authenticator: Authenticator,
     settings: SqsSettings,
 }
@@ -37,10 +37,10 @@ pub struct Admitted {
 }
 
 impl Frontend {
-    /// Serves the queues of `local` and of the other groups.
-    pub fn new(local: LocalQueues, authenticator: Authenticator, settings: SqsSettings) -> Self {
+    /// Serves the queues of all groups.
+    pub fn new(service: QueueService, authenticator: Authenticator, settings: SqsSettings) -> Self {
         Self {
-            local,
+            service,
             authenticator,
             settings,
         }
@@ -130,7 +130,7 @@ impl Frontend {
             .get("x-amzn-trace-id")
             .and_then(|value| value.to_str().ok());
         let cx = Context {
-            local: &self.local,
+            local: self.service.local(),
             caller,
             action: admitted.action,
             endpoint: self.endpoint(headers, is_tls),
@@ -144,7 +144,7 @@ impl Frontend {
         // Whether it waits depends on its queue, which may be in another group.
         let _connection = caller
             .may_wait()
-            .then(|| self.local.reserve_connection(caller))
+            .then(|| cx.local.reserve_connection(caller))
             .transpose()?;
         let revoked = async {
             loop {
@@ -154,11 +154,21 @@ impl Frontend {
                 }
             }
         };
-        tokio::select! {
+        let response = tokio::select! {
             biased;
-            response = dispatch::route(&cx, body) => Ok(response),
-            error = revoked, if caller.has_token() => Err(error),
+            response = dispatch::route(&cx, body) => response,
+            error = revoked, if caller.has_token() => return Err(error),
+        };
+        // A message may arrive between two checks.
+        if caller.is_stale()
+            && let Err(error) = check_key().await
+        {
+            if let Some(queue) = dispatch::queue_of(&cx, body) {
+                Box::pin(self.service.release(queue, receive::leases_in(&response))).await;
+            }
+            return Err(error);
         }
+        Ok(response)
     }
 
     async fn check_unchanged(&self, caller: &Caller, headers: &HeaderMap) -> Result<()> {

@@ -6,20 +6,18 @@ use axum::{
     Extension, Router,
     body::Body,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, Method, Uri, header},
+    http::{HeaderMap, Uri, header},
     middleware::{self, Next},
     response::Response,
     routing::{MethodFilter, get, on, post},
 };
 use trellis_api::{
-    Code, Problem, RawRequest,
-    import::IMPORT_REQUEST_BYTES_MAX,
-    routes::{OperationId, ROUTES, openapi},
+    Code, Operation as _, Problem, RawRequest, Route,
+    routes::{OperationId, ROUTES, Work, openapi},
 };
 use trellis_node::Node;
 use trellis_service::{Authenticator, Caller, QueueService, WorkerAuth};
 use trellis_sqs::Frontend;
-use trellis_types::limits;
 
 use super::{
     admission::{Admission, admit, refuse, refuse_unread},
@@ -39,7 +37,7 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
     let service = QueueService::new(node, push, settings.price_per_million, settings.capacity);
     let authenticator = Authenticator::new(service.local().clone(), settings.access.clone());
     let frontend = Arc::new(Frontend::new(
-        service.local().clone(),
+        service.clone(),
         authenticator.clone(),
         settings.sqs.clone(),
     ));
@@ -49,7 +47,7 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
         let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
         let endpoint = match id {
             OperationId::Work => on(method, work),
-            _ => on(method, call),
+            _ => on(method, |api, request| call(api, route, request)),
         };
         router = router.route(route.path, endpoint);
     }
@@ -118,7 +116,7 @@ async fn unknown_method(headers: HeaderMap) -> Response {
     refuse_unread(Problem::new(Code::MethodNotAllowed, detail), &headers)
 }
 
-async fn call(State((service, admission)): Api, request: Request) -> Response {
+async fn call(State((service, admission)): Api, route: &Route, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let Some(caller) = parts.extensions.get::<Caller>() else {
         return refuse(Problem::unexpected());
@@ -135,12 +133,8 @@ async fn call(State((service, admission)): Api, request: Request) -> Response {
     };
     let read = async {
         service.authorize(caller, &raw)?;
-        let max = match raw.path().ends_with("/import") && raw.method == Method::POST {
-            true => IMPORT_REQUEST_BYTES_MAX,
-            false => limits::API_REQUEST_BYTES_MAX,
-        };
         admission
-            .read_body_up_to(max, caller, &raw.headers, body)
+            .read_body_up_to(route.request_bytes_max(), caller, &raw.headers, body)
             .await
     };
     raw.body = match read.await {
@@ -167,7 +161,7 @@ async fn work(
     request: Request,
 ) -> Response {
     let Ok(upgrade) = upgrade else {
-        return call(api, request).await;
+        return call(api, &Work::ROUTE, request).await;
     };
     let State((service, admission)) = api;
     let connection = match service.authorize_worker(&caller) {

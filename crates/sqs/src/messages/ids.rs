@@ -34,20 +34,23 @@ impl Ids {
     }
 
     pub(super) fn parse_receipt_handle(self, queue: &TubeName, handle: &str) -> Result<LeaseId> {
-        let parse = || {
-            let mut parts = handle.split('-');
-            Some(LeaseId {
-                job: JobId(parts.next()?.parse().ok()?),
-                attempt: parts.next()?.parse().ok()?,
-            })
-        };
-        let lease = parse().filter(|lease| self.receipt_handle(queue, *lease) == handle);
+        let lease =
+            unverified_lease(handle).filter(|lease| self.receipt_handle(queue, *lease) == handle);
         lease.ok_or_else(|| {
             Kind::ReceiptHandleIsInvalid.error(format!(
                 "{handle:?} is not a receipt handle of the queue {queue}"
             ))
         })
     }
+}
+
+/// The lease in a receipt handle, which may be of another queue or cluster.
+pub(super) fn unverified_lease(handle: &str) -> Option<LeaseId> {
+    let mut parts = handle.split('-');
+    Some(LeaseId {
+        job: JobId(parts.next()?.parse().ok()?),
+        attempt: parts.next()?.parse().ok()?,
+    })
 }
 
 /// It has twenty digits, as on AWS, so it also sorts as text.

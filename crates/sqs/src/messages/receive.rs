@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use trellis_api::{
     RawResponse,
     attributes::{MessageAttribute, SqsMetadata},
+    delivery::Lease,
     fields::LeaseId,
     tokens::Access,
 };
@@ -22,7 +23,7 @@ use trellis_types::Seconds;
 
 use super::{
     content::{self, AttributeValue, TRACE_HEADER},
-    ids::{Ids, check_token, sequence_number},
+    ids::{Ids, check_token, sequence_number, unverified_lease},
     send::content_dedup_id,
     settle::end_after,
 };
@@ -157,6 +158,16 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         .map(|message| renderer.message(message))
         .collect();
     Ok(response::encode(&Received { messages }).map(|body| leased.permit.attach(body)))
+}
+
+/// The leases that a response grants. Another group may have built it.
+pub(crate) fn leases_in(response: &RawResponse) -> Vec<Lease> {
+    let received: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let messages = received["Messages"].as_array().into_iter().flatten();
+    messages
+        .filter_map(|message| unverified_lease(message["ReceiptHandle"].as_str()?))
+        .map(|lease| Lease(lease.to_string()))
+        .collect()
 }
 
 fn request_id(cx: &Context<'_>, attempt_id: &str) -> Result<Request> {
