@@ -1,9 +1,9 @@
 //! The actions of the protocol, and how a request names one.
 
-use http::{HeaderMap, Method, Uri};
+use http::{HeaderMap, HeaderName, Method, Uri};
 use trellis_types::limits;
 
-pub(crate) const TARGET_HEADER: &str = "x-amz-target";
+pub(crate) const TARGET_HEADER: HeaderName = HeaderName::from_static("x-amz-target");
 const TARGET_PREFIX: &str = "AmazonSQS.";
 /// JSON escapes can triple the size of a message.
 const SEND_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;

@@ -1,6 +1,6 @@
 //! Errors, with the types and codes that SQS clients expect.
 
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderName, HeaderValue, StatusCode, header};
 use serde_json::json;
 use trellis_api::{Code, Problem, RawResponse};
 use trellis_service::Denied;
@@ -9,7 +9,7 @@ use crate::response::encode;
 
 /// Messages quote the client's input, which may be large.
 const MESSAGE_BYTES_MAX: usize = 1_000;
-const CODE_HEADER: &str = "x-amzn-query-error";
+const CODE_HEADER: HeaderName = HeaderName::from_static("x-amzn-query-error");
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::SystemTime};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, header, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
 use tokio::time::sleep;
 use trellis_api::{Code, Problem, RawResponse};
 use trellis_service::{Authenticator, Caller, QueueService, VERIFY_INTERVAL};
@@ -18,6 +18,8 @@ use crate::{
     metrics,
     signature::Authorization,
 };
+
+const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
 /// The SQS protocol on one port.
 pub struct Frontend {
@@ -215,7 +217,7 @@ impl Frontend {
             code_of(&response).unwrap_or("ok"),
         );
         if let Ok(id) = HeaderValue::try_from(format!("{:032x}", rand::random::<u128>())) {
-            response.headers_mut().insert("x-amzn-requestid", id);
+            response.headers_mut().insert(REQUEST_ID_HEADER, id);
         }
         response
     }

@@ -4,9 +4,13 @@ use http::{HeaderValue, header};
 use serde::Serialize;
 use trellis_api::RawResponse;
 
+const USUAL_BYTES: usize = 2048;
+
 pub(crate) fn encode(body: &impl Serialize) -> RawResponse {
+    let mut json = Vec::with_capacity(USUAL_BYTES);
     // No response has a map with keys other than strings, so this cannot fail.
-    let mut response = RawResponse::new(serde_json::to_vec(body).unwrap_or_default().into());
+    let _ = serde_json::to_writer(&mut json, body);
+    let mut response = RawResponse::new(json.into());
     let content_type = HeaderValue::from_static("application/x-amz-json-1.0");
     response
         .headers_mut()

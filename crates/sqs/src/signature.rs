@@ -60,7 +60,7 @@ impl<'a> Authorization<'a> {
 
     /// Checks what does not depend on the body, and returns the time of the signature.
     pub(crate) fn check_head(&self, headers: &HeaderMap, now: SystemTime) -> Result<SystemTime> {
-        for name in ["host", DATE_HEADER, TARGET_HEADER] {
+        for name in ["host", DATE_HEADER, TARGET_HEADER.as_str()] {
             if !self.signs(name) {
                 return Err(Kind::IncompleteSignature
                     .error(format!("the signature must cover the header {name}")));

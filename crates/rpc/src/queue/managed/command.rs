@@ -128,14 +128,15 @@ pub(in super::super) fn send(send: pb::SendMessages) -> Option<Send> {
             },
         })
     };
+    // Collecting into an `Option` loses the length, and these elements are expensive to move.
+    let mut messages = Vec::with_capacity(send.messages.len());
+    for new in send.messages {
+        messages.push(message(new)?);
+    }
     Some(Send {
         tube: name(&send.tube)?,
         request: request(send.request),
-        messages: send
-            .messages
-            .into_iter()
-            .map(message)
-            .collect::<Option<_>>()?,
+        messages,
     })
 }
 
