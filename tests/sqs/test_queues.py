@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import ACCOUNT
+from harness import ACCOUNT, wait_for
 from helpers import INVALID, MIB, MISSING, Queue, bodies, call, raises, send_http
+from native import v1
 
 RANGES = {
     "DelaySeconds": (0, 900),
@@ -313,6 +314,25 @@ def test_deleting_a_dead_letter_queue_detaches_its_sources(sqs, queue, name):
     assert "RedrivePolicy" not in source.attributes()
     counts = [source.receive_one(VisibilityTimeout=0)["Attributes"]["ApproximateReceiveCount"] for _ in range(3)]
     assert counts == ["1", "2", "3"]
+
+
+@pytest.mark.fails("CreateQueue")
+def test_a_queue_cannot_be_created_while_it_is_being_deleted(cluster, sqs, queue):
+    def create_during_deletion() -> bool:
+        """False if the deletion ended before a request could see it."""
+        sqs.create_queue(QueueName=queue.name)
+        for _ in range(100):
+            v1(cluster, "POST", f"/queues/{queue.name}/messages", {"messages": [{"body": 1}] * 100})
+        with ThreadPoolExecutor() as pool:
+            deletion = pool.submit(sqs.delete_queue, QueueUrl=queue.url)
+            try:
+                while not deletion.done():
+                    sqs.create_queue(QueueName=queue.name)
+            except sqs.exceptions.QueueDeletedRecently:
+                return True
+        return False
+
+    wait_for("QueueDeletedRecently", create_during_deletion, timeout=120)
 
 
 @pytest.mark.parametrize("action", ["purge_queue", "delete_queue"])
