@@ -121,7 +121,11 @@ async fn run(local: &LocalQueues, queue: &TubeName) -> Result<()> {
         } else if !selection.search_again() {
             (0, Status::Completed)
         } else if moved_before_pass.replace(task.moved) == Some(task.moved) {
-            (0, Status::Failed(NO_SOURCE.to_owned()))
+            match task.destination {
+                // A consumer took the messages that the pass had found.
+                Some(_) => (0, Status::Completed),
+                None => (0, Status::Failed(NO_SOURCE.to_owned())),
+            }
         } else {
             // The next pass finds the messages that were in flight during this one.
             (0, Status::Running(selection))
