@@ -120,8 +120,14 @@ impl QueueService {
             return response;
         };
         if let (Ok(queue), Ok(pulled)) = (TubeName::decode(&params), parse_response(&response)) {
-            let PulledMessages { messages, .. } = pulled;
-            let leases = messages.into_iter().filter_map(|it| it.lease_id);
+            let PulledMessages {
+                messages, replayed, ..
+            } = pulled;
+            // An earlier response may have delivered replayed leases.
+            let leases = messages
+                .into_iter()
+                .filter_map(|it| it.lease_id)
+                .filter(|_| !replayed);
             Box::pin(self.release(queue, leases.map(Lease).collect())).await;
         }
         problem.into()

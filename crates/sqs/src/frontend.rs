@@ -166,7 +166,11 @@ impl Frontend {
             && let Err(error) = check_key().await
         {
             if let Some(queue) = dispatch::queue_of(&cx, body) {
-                Box::pin(self.service.release(queue, receive::leases_in(&response))).await;
+                Box::pin(
+                    self.service
+                        .release(queue, receive::new_leases_in(&response)),
+                )
+                .await;
             }
             return Err(error);
         }

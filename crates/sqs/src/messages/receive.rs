@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use http::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 use trellis_api::{
     RawResponse,
@@ -44,6 +45,8 @@ const MESSAGES_MAX: u32 = 10;
 const READ_LEASE: Seconds = Seconds(30);
 /// Marks a body that SQS cannot carry as it is.
 const ENCODING_ATTRIBUTE: &str = "Trellis.Encoding";
+/// Marks the response to a repeated `ReceiveRequestAttemptId`.
+const REPLAYED_HEADER: HeaderName = HeaderName::from_static("trellis-replayed");
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -157,11 +160,20 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         .into_iter()
         .map(|message| renderer.message(message))
         .collect();
-    Ok(response::encode(&Received { messages }).map(|body| leased.permit.attach(body)))
+    let mut response = response::encode(&Received { messages });
+    if leased.replayed {
+        response
+            .headers_mut()
+            .insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
+    }
+    Ok(response.map(|body| leased.permit.attach(body)))
 }
 
-/// The leases that a response grants. Another group may have built it.
-pub(crate) fn leases_in(response: &RawResponse) -> Vec<Lease> {
+/// The leases that no earlier response has delivered. Another group may have built the response.
+pub(crate) fn new_leases_in(response: &RawResponse) -> Vec<Lease> {
+    if response.headers().contains_key(REPLAYED_HEADER) {
+        return Vec::new();
+    }
     let received: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let messages = received["Messages"].as_array().into_iter().flatten();
     messages
@@ -305,5 +317,25 @@ fn matches(pattern: &str, name: &str) -> bool {
     match pattern.strip_suffix(".*") {
         Some(prefix) => name.starts_with(prefix),
         None => pattern == name || pattern == "All" || pattern == "*",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replayed_leases_are_not_new() {
+        let body = serde_json::json!({"Messages": [{"ReceiptHandle": "7-2-0123abcd"}]});
+        let mut response = response::encode(&body);
+        let leases = new_leases_in(&response);
+        assert!(
+            matches!(&leases[..], [Lease(id)] if id == "7.2"),
+            "{leases:?}"
+        );
+        response
+            .headers_mut()
+            .insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
+        assert!(new_leases_in(&response).is_empty());
     }
 }
