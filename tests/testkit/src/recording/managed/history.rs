@@ -93,7 +93,11 @@ fn compare_timeline<P: Place>(
     }
     let is_done = message["finished"]["outcome"] == "done";
     let is_ack = |it: &Observation| it.action == Some(Action::Ack);
-    if seen.iter().any(|it| is_ack(it) && it.is_confirmed)
+    let is_excused =
+        |it: &Observation| it.delivery.consumer == Consumer::Beanstalk && is_late_delete(timeline);
+    if seen
+        .iter()
+        .any(|it| is_ack(it) && it.is_confirmed && !is_excused(it))
         && !is_done
         && timeline["status"] != "gap"
     {
@@ -126,6 +130,18 @@ fn compare_timeline<P: Place>(
         }
     }
     Ok(())
+}
+
+/// Whether a beanstalkd worker lost its reservation, and the message was deleted while nobody held it. The protocol has
+/// no leases, so that worker's `delete` cannot be told from an operator's.
+fn is_late_delete(timeline: &Value) -> bool {
+    let mut attempts = timeline["attempts"].as_array().into_iter().flatten();
+    timeline["message"]["finished"]["outcome"] == "deleted"
+        && attempts.any(|it| {
+            // A cluster that is short of memory does not record workers.
+            (it["worker"].is_null() || it["worker"]["protocol"] == "beanstalk")
+                && (it["outcome"] == "interrupted" || it["outcome"] == "timed_out")
+        })
 }
 
 fn compare_attempt(attempt: &Value, seen: &Observation) -> Result<(), &'static str> {
@@ -190,4 +206,26 @@ async fn compare_search<P: Place>(context: &Context<P>, tally: &mut Tally) -> Re
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_delete_is_late_only_after_a_lost_beanstalkd_reservation() {
+        let is_late = |protocol: &str, attempt: &str, exit: &str| {
+            is_late_delete(&json!({
+                "attempts": [{"outcome": attempt, "worker": {"protocol": protocol}}],
+                "message": {"finished": {"outcome": exit}},
+            }))
+        };
+        assert!(is_late("beanstalk", "interrupted", "deleted"));
+        assert!(is_late("beanstalk", "timed_out", "deleted"));
+        assert!(!is_late("beanstalk", "failed", "deleted"));
+        assert!(!is_late("beanstalk", "interrupted", "dropped"));
+        assert!(!is_late("http", "interrupted", "deleted"));
+    }
 }
