@@ -200,7 +200,7 @@ fn the_data_directory_opens_whole_and_stays_at_its_level_until_the_upgrade_is_fi
         release.nodes.address(0)
     ));
     assert!(
-        said.contains("feature level 2") && said.contains("lost"),
+        said.contains("requires feature level 3") && said.contains("lost"),
         "{said}"
     );
     assert_eq!(release.nodes.status(0)["feature_level"], 2);
