@@ -1,6 +1,7 @@
 //! `cargo xtask test`: all tests, and one line that sums them up.
 //!
-//! cargo-nextest cannot run doctests, so `cargo test` runs them afterwards. The last line counts both.
+//! cargo-nextest cannot run doctests, so `cargo test` runs them. They run first, so that the output of failed tests is
+//! at the end of the log. The last line counts both.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -64,19 +65,23 @@ impl Tally {
 /// Runs the tests, repeats cargo's output as it comes, and closes with the sum. False if anything failed.
 pub(crate) fn run(root: &Path, args: Vec<String>) -> anyhow::Result<bool> {
     let mut tally = Tally::default();
+    let mut sound = true;
+    if args.is_empty() {
+        let mut doctests = cargo(root);
+        doctests.args(["test", "--workspace", "--doc", "--no-fail-fast"]);
+        sound &= follow(doctests, &mut tally).context("cargo test --doc")?;
+    }
+
+    let doctests = tally.passed + tally.failed;
     let mut nextest = cargo(root);
     nextest
         .args(["nextest", "run", "--workspace", "--color", "never"])
         .args(&args);
-    let mut sound = follow(nextest, &mut tally).context("cargo nextest")?;
+    sound &= follow(nextest, &mut tally).context("cargo nextest")?;
 
-    if tally.passed + tally.failed == 0 {
+    if tally.passed + tally.failed == doctests {
         eprintln!("xtask: no test ran");
         sound = false;
-    } else if args.is_empty() {
-        let mut doctests = cargo(root);
-        doctests.args(["test", "--workspace", "--doc", "--no-fail-fast"]);
-        sound &= follow(doctests, &mut tally).context("cargo test --doc")?;
     }
     if !sound && tally.failed == 0 {
         eprintln!(
