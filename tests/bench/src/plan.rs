@@ -38,7 +38,7 @@ pub(crate) struct Load {
     /// Operations in flight per connection. With `delivery` always 1.
     #[arg(long, default_value_t = 1)]
     pub(crate) depth: usize,
-    /// Messages per request, with the dialects `http`, `sqs` and `nats`. The rate counts messages.
+    /// Messages per request, with the dialects `http`, `sqs` and `nats`. Results count messages; --rate counts batches.
     #[arg(long, default_value_t = 1)]
     pub(crate) batch: usize,
     /// Bytes of a job's body; incompressible.
