@@ -1,10 +1,10 @@
 # `make run` and `make test` install everything they need on a fresh Debian or Ubuntu.
 #
-# Build output goes to $(BUILD_CACHE) (default ~/.cache/trellis), outside the checkout. The first build compiles RocksDB
-# and takes about 15 minutes on two cores.
+# Build output goes to $(BUILD_CACHE) (default ~/.cache/trellis), outside the checkout.
 
 SHELL := /bin/sh
 CARGO := sh tests/scripts/cargo.sh
+INSTALL := sh tests/scripts/install.sh
 NODES ?= 3
 BASE_PORT ?= 11300
 DATA_DIR ?= trellis-data
@@ -14,21 +14,34 @@ ROUNDS ?= 20
 SEED ?= 1
 SECONDS ?= 60
 CRATES ?= service
+TIERS ?= main
 
-.PHONY: help run test quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check sqs-check bench-sqs
+# $(call server,PROFILE) builds the server, and starts a command in which $$server is its path.
+server = server=$$(sh tests/scripts/server.sh $(1)) || exit; . tests/scripts/cache.sh;
+# All long suites test the same build of the server.
+SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
+# $(call driver,NAME) builds a program that runs a long suite. It is built apart from the server, whose features it would change.
+driver = $(CARGO) build --profile fast --package $(1) --bin $(1)
+
+.PHONY: help run test test-compat test-upgrade test-faults nightly check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check sqs-check bench-sqs
 
 define HELP
 Build and run
-  run              Build and start a local cluster; Ctrl-C stops it (NODES=$(NODES) BASE_PORT=$(BASE_PORT) DATA_DIR=$(DATA_DIR))
-  build            Build trellis and trellis-bench
+  run              Build and start a local cluster, and link the CLI to ./trellis; Ctrl-C stops it
+                   (NODES=$(NODES) BASE_PORT=$(BASE_PORT) DATA_DIR=$(DATA_DIR); PROFILE=release for measurements)
+  build            Build optimized trellis and trellis-bench
   install          Build trellis and copy it to PREFIX/bin (PREFIX=$(PREFIX) DESTDIR=)
   package          Build the archive, Debian package, chart and image (OUT=$(OUT) IMAGE_REPOSITORY=trellis)
   clean-data       Delete the data of "make run" (DATA_DIR=$(DATA_DIR))
 
 Develop
-  test             Run the tests
   quick            Check formatting and conventions, and run the in-process tests of some crates (CRATES="$(CRATES)")
-  check            Check formatting, conventions and clippy, and run the next three targets
+  test             Run the tests that need no root, Git history or other languages (TIERS="main compat" runs several tiers)
+  test-compat      Test with client libraries, SQS SDKs, a browser, nginx and the examples of the manual
+  test-upgrade     Test beside earlier releases, which it builds from the Git history
+  test-faults      Run short network, disk and memory faults and more simulation seeds; needs root
+  check            Check formatting, conventions, clippy and doctests, and run the next four targets
+  check-image      Compile the server from only the files that the Docker context admits
   check-deploy     Check the files in deploy/
   check-dashboard  Type-check and lint the dashboard
   check-scripts    Lint the GitHub workflows, the installation and packaging scripts, and Python checks
@@ -38,7 +51,9 @@ Develop
   reference        Regenerate docs/reference from the code
   screenshots      Regenerate docs/images (BASE_PORT=$(BASE_PORT))
 
-Longer tests
+Longer tests (they share one optimized server; PROFILE=release tests the shipped build instead)
+  nightly          Run mixed clusters with older releases, then model, sim, chaos, disks, soak, memory-check, api-check,
+                   sqs-check and seeded-bugs; about 4 hours, needs root
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
@@ -71,113 +86,126 @@ help:
 	@: $(info $(HELP))
 
 run:
-	@sh tests/scripts/install.sh build
-	@sh tests/scripts/first.sh
-	@$(CARGO) build --release --package trellis --bin trellis
-	@. tests/scripts/cache.sh; echo "the binary is $$CARGO_TARGET_DIR/release/trellis" >&2; exec "$$CARGO_TARGET_DIR/release/trellis" local --nodes $(NODES) --data-dir $(DATA_DIR) --base-port $(BASE_PORT)
+	@$(INSTALL) build
+	@$(call server,$(or $(PROFILE),dev)) cli=$$server; \
+		if [ -L trellis ] || [ ! -e trellis ]; then ln -sfn "$$server" trellis && cli=./trellis; fi; echo "The CLI is $$cli" >&2; \
+		[ $(or $(PROFILE),dev) != dev ] || echo "This server is unoptimized; use 'make run PROFILE=release' for measurements." >&2; \
+		exec "$$server" local --nodes $(NODES) --data-dir $(DATA_DIR) --base-port $(BASE_PORT)
 
 build:
-	@sh tests/scripts/install.sh build
-	@sh tests/scripts/first.sh
-	@$(CARGO) build --release --package trellis --package trellis-bench --bins
-	@. tests/scripts/cache.sh; echo "the binaries are trellis and trellis-bench in $$CARGO_TARGET_DIR/release" >&2
+	@$(INSTALL) build
+	@$(call server,release) $(CARGO) build --release --package trellis-bench --bin trellis-bench && \
+		echo "the binaries are trellis and trellis-bench in $${server%/*}" >&2
 
 install:
 	@d="$(DESTDIR)$(PREFIX)/bin"; until [ -e "$$d" ]; do d=$$(dirname "$$d"); done; [ -w "$$d" ] || \
 		{ echo "install: $$d is not writable; try PREFIX=\$$HOME/.local" >&2; exit 1; }
-	@sh tests/scripts/install.sh build
-	@sh tests/scripts/first.sh
-	@$(CARGO) build --release --package trellis --bin trellis
-	@. tests/scripts/cache.sh; install -D -m 755 "$$CARGO_TARGET_DIR/release/trellis" "$(DESTDIR)$(PREFIX)/bin/trellis"
+	@$(INSTALL) build
+	@$(call server,release) install -D -m 755 "$$server" "$(DESTDIR)$(PREFIX)/bin/trellis"
 	@echo "installed: $(DESTDIR)$(PREFIX)/bin/trellis" >&2
 
-# Earlier releases are built before the tests start, so that the compiler does not compete with them. If such a build
-# fails, only the tests that need it fail.
+# tests/tiers.toml assigns each test to a tier. These are the groups of install.sh that each tier needs.
+TOOLS_main = test
+TOOLS_compat = clients
+TOOLS_upgrade = test
+TOOLS_faults = faults
+TOOLS_nightly = test
+
 test:
-	@sh tests/scripts/install.sh clients
-	@sh tests/scripts/install.sh nextest
-	@$(CARGO) test --workspace --no-run --test options
-	@for release in 500ebc8 1f0abf3; do sh tests/scripts/old.sh $$release >/dev/null || true; done
-	@$(CARGO) xtask test
+	@$(INSTALL) nextest $(foreach tier,$(TIERS),$(TOOLS_$(tier)))
+	@$(CARGO) xtask test $(addprefix --tier=,$(TIERS))
+
+test-compat test-upgrade test-faults:
+	@$(MAKE) --no-print-directory test TIERS=$(@:test-%=%)
+
+# One suite at a time, because several measure rates. A failed suite does not keep the others from running.
+nightly:
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going TIERS=nightly \
+		test model sim chaos disks soak memory-check api-check sqs-check seeded-bugs
 
 quick:
-	@sh tests/scripts/install.sh nextest
+	@$(INSTALL) nextest
 	@$(CARGO) fmt --all --check
 	@$(CARGO) xtask tidy
 	@$(CARGO) nextest run --profile quick $(addprefix --package=,$(patsubst trellis-trellis,trellis,$(CRATES:%=trellis-%)))
 
-check: check-deploy check-dashboard check-scripts
-	@sh tests/scripts/install.sh build
+check:
+	@$(INSTALL) build deploy dashboard scripts
+	@$(MAKE) --no-print-directory check-deploy check-dashboard check-scripts
 	@$(CARGO) fmt --all --check
 	@$(CARGO) xtask tidy
 	@$(CARGO) clippy --workspace --all-targets -- --deny warnings
+	@$(MAKE) --no-print-directory check-image
+	@$(CARGO) test --quiet --workspace --doc
+
+check-image:
+	@$(INSTALL) build python
+	@. tests/scripts/cache.sh; "$$BUILD_CACHE/deploy/bin/python" deploy/tests/image_context.py "$$BUILD_CACHE/image-context"
 
 fmt:
 	@$(CARGO) fmt --all
 
 # Checks the chart, alert rules, Grafana dashboard and load balancer configuration without a cluster.
 check-deploy:
-	@sh tests/scripts/install.sh deploy
+	@$(INSTALL) deploy
 	@. tests/scripts/cache.sh; "$$BUILD_CACHE/deploy/bin/python" deploy/tests/check.py
 
 check-dashboard:
-	@sh tests/scripts/install.sh dashboard
+	@$(INSTALL) dashboard
 	@sh tests/dashboard/check.sh
 
 check-scripts:
-	@sh tests/scripts/install.sh scripts
+	@$(INSTALL) scripts python
 	@. tests/scripts/cache.sh; actionlint
-	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh
-	@sh tests/scripts/install.sh python
+	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
+		tests/scripts/packages.sh tests/scripts/server.sh tests/folders/level-3.sh
 	@. tests/scripts/cache.sh; for directory in tests/memory tests/openapi tests/sqs; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done
 
 reference:
-	@sh tests/scripts/install.sh build
+	@$(INSTALL) build
 	@UPDATE_REFERENCE=1 $(CARGO) test --workspace --bin trellis reference::
 
-screenshots: build
-	@sh tests/scripts/install.sh clients
-	@. tests/scripts/cache.sh; mkdir -p docs/images; sh tests/dashboard/run.sh screenshots.js "$$CARGO_TARGET_DIR/release/trellis" docs/images $(BASE_PORT)
+screenshots:
+	@$(INSTALL) clients
+	@$(SUITE_SERVER) mkdir -p docs/images; sh tests/dashboard/run.sh screenshots.js "$$server" docs/images $(BASE_PORT)
 
 package:
-	@sh tests/scripts/install.sh package
-	@sh tests/scripts/first.sh
-	@$(CARGO) build --locked --release --package trellis --bin trellis
-	@. tests/scripts/cache.sh; sh deploy/package.sh "$$CARGO_TARGET_DIR/release/trellis" "$(OUT)"
+	@$(INSTALL) package
+	@$(call server,release) sh deploy/package.sh "$$server" "$(OUT)"
 
 # Runs the Compose file's cluster in network namespaces.
-compose-check: build
-	@sh tests/scripts/install.sh deploy
-	@. tests/scripts/cache.sh; TRELLIS_BIN="$$CARGO_TARGET_DIR/release/trellis" "$$BUILD_CACHE/deploy/bin/python" deploy/tests/compose_check.py $(ROUNDS)
+compose-check:
+	@$(INSTALL) build deploy
+	@$(SUITE_SERVER) TRELLIS_BIN="$$server" "$$BUILD_CACHE/deploy/bin/python" deploy/tests/compose_check.py $(ROUNDS)
 
-api-check: build
-	@. tests/scripts/cache.sh; EXAMPLES=$(or $(EXAMPLES),30) SEED=$(SEED) sh tests/scripts/api.sh "$$CARGO_TARGET_DIR/release/trellis"
+api-check:
+	@$(INSTALL) build sqs
+	@$(SUITE_SERVER) EXAMPLES=$(or $(EXAMPLES),30) SEED=$(SEED) sh tests/scripts/api.sh "$$server"
 
-sqs-check: build
-	@. tests/scripts/cache.sh; SQS_MESSAGES=100000 sh tests/sqs/run.sh "$$CARGO_TARGET_DIR/release/trellis"
-	@. tests/scripts/cache.sh; sh tests/sqs/tools/run.sh "$$CARGO_TARGET_DIR/release/trellis"
+sqs-check:
+	@$(INSTALL) build sqs
+	@$(SUITE_SERVER) SQS_MESSAGES=100000 sh tests/sqs/run.sh "$$server" && sh tests/sqs/tools/run.sh "$$server"
 
-memory-check: build
-	@sh tests/scripts/install.sh memory
-	@. tests/scripts/cache.sh; python3 -B tests/memory/check.py "$$CARGO_TARGET_DIR/release/trellis" $(CASES)
+memory-check:
+	@$(INSTALL) build memory
+	@$(SUITE_SERVER) python3 -B tests/memory/check.py "$$server" $(CASES)
 
 # Uses the current kubectl context. See deploy/tests/k8s_check.py for the requirements.
 k8s-check:
 	@IMAGE='$(IMAGE)' python3 deploy/tests/k8s_check.py
 
 kustomize:
-	@sh tests/scripts/install.sh deploy
+	@$(INSTALL) deploy
 	@. tests/scripts/cache.sh; "$$BUILD_CACHE/deploy/bin/python" deploy/tests/check.py --write
 
 bench: build
-	@sh tests/scripts/install.sh test
-	@. tests/scripts/cache.sh; $(CARGO) run --quiet --release --package trellis-bench --bin trellis-bench -- side-by-side --trellis "$$CARGO_TARGET_DIR/release/trellis" $(BENCH)
+	@$(INSTALL) test
+	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/release/trellis-bench" side-by-side --trellis "$$CARGO_TARGET_DIR/release/trellis" $(BENCH)
 
 bench-history: build
-	@sh tests/scripts/install.sh memory
-	@$(CARGO) build --quiet --release --package trellis-bench --bin trellis-bench
+	@$(INSTALL) memory
 	@. tests/scripts/cache.sh; python3 -B tests/memory/history.py "$$CARGO_TARGET_DIR/release/trellis" "$$CARGO_TARGET_DIR/release/trellis-bench" $(BASELINE)
 
 # SECONDS and ROUNDS are passed on only if the user set them, because the benchmark has its own defaults.
@@ -187,13 +215,13 @@ PEERS_KNOBS = $(if $(PEERS),--peers "$(PEERS)") $(if $(LOADS),--loads "$(LOADS)"
 	$(if $(call asked,SECONDS),--seconds $(SECONDS)) $(if $(call asked,ROUNDS),--rounds $(ROUNDS))
 
 bench-managed: build
-	@sh tests/scripts/install.sh managed
-	@. tests/scripts/cache.sh; ulimit -n "$$(ulimit -H -n)"; PATH="$$BUILD_CACHE/peers:$$PATH:/usr/sbin" \
+	@$(INSTALL) managed
+	@. tests/scripts/cache.sh; ulimit -n "$$(ulimit -H -n)"; PATH="$$BUILD_CACHE/peers:$$PATH" \
 		"$$CARGO_TARGET_DIR/release/trellis-bench" managed --trellis "$$CARGO_TARGET_DIR/release/trellis" \
 		--rounds $(or $(call asked,ROUNDS),5) $(if $(ONLY),--only "$(ONLY)") $(BENCH)
 
 bench-peers: build
-	@sh tests/scripts/install.sh peers
+	@$(INSTALL) peers
 	@. tests/scripts/cache.sh; PATH="$$BUILD_CACHE/peers:$$PATH" "$$CARGO_TARGET_DIR/release/trellis-bench" peers \
 		--trellis "$$CARGO_TARGET_DIR/release/trellis" $(PEERS_KNOBS) $(BENCH)
 
@@ -206,57 +234,56 @@ bench-sqs: build
 	@sh tests/scripts/bench_sqs.sh $(BENCH)
 
 bench-micro:
-	@sh tests/scripts/install.sh build
+	@$(INSTALL) build
 	@$(CARGO) bench --quiet --package trellis-bench --bench micro -- $(if $(BENCH),"$(BENCH)")
 
-# Uses release builds, so that the measured pauses are realistic.
 soak:
-	@sh tests/scripts/install.sh test
-	@$(CARGO) build --release --package trellis --bin trellis
-	@. tests/scripts/cache.sh; export TRELLIS_BIN="$$CARGO_TARGET_DIR/release/trellis" TRELLIS_ROUNDS=$(ROUNDS) TRELLIS_MESSAGES=100000; \
-		$(CARGO) test --release --package trellis-tests --test api --test cluster -- --nocapture --test-threads 1 failover:: silence:: leases:: && \
-		$(CARGO) test --release --package trellis-tests --test long -- --nocapture --test-threads 1
-	@$(CARGO) test --release --package trellis-node --test idle_hour
+	@$(INSTALL) faults
+	@$(SUITE_SERVER) export TRELLIS_BIN="$$server" TRELLIS_ROUNDS=$(ROUNDS) TRELLIS_MESSAGES=100000; \
+		$(CARGO) test --profile fast --package trellis-tests --test api --test cluster -- --nocapture --test-threads 1 failover:: silence:: leases:: && \
+		$(CARGO) test --profile fast --package trellis-tests --test long -- --nocapture --test-threads 1
+	@$(CARGO) test --profile fast --package trellis-node --test idle_hour
 
-# Uses release builds, because a run must reach 500 acknowledged operations per second.
+# A run must reach 500 acknowledged operations per second, which takes an optimized build.
 chaos:
-	@sh tests/scripts/install.sh test
-	@$(CARGO) build --release --package trellis --bin trellis --package trellis-chaos --package trellis-chaos-disk
-	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/release/trellis-chaos" run --binary "$$CARGO_TARGET_DIR/release/trellis" \
+	@$(INSTALL) faults
+	@$(call driver,trellis-chaos)
+	@$(call driver,trellis-chaos-disk)
+	@$(SUITE_SERVER) "$$CARGO_TARGET_DIR/fast/trellis-chaos" run --binary "$$server" \
 		--results "$$BUILD_CACHE/results/chaos.jsonl" --keep "$$BUILD_CACHE/kept" --seed $(SEED) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(STORY),--story '$(STORY)') $(CHAOS)
 
 # All suites write their results to the same directory.
 fault-report:
-	@$(CARGO) build --release --package trellis-chaos --bin trellis-chaos
-	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/release/trellis-chaos" report --results "$$BUILD_CACHE/results" --out docs/fault-report.md
+	@$(call driver,trellis-chaos)
+	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/fast/trellis-chaos" report --results "$$BUILD_CACHE/results" --out docs/fault-report.md
 
 # Explores small configurations exhaustively and larger ones randomly, then removes each protocol rule in turn.
 model:
-	@sh tests/scripts/install.sh build
-	@$(CARGO) run --quiet --release --package trellis-sim -- model exhaustive
-	@$(CARGO) run --quiet --release --package trellis-sim -- model walk --seed $(SEED) --seconds $(SECONDS)
-	@$(CARGO) run --quiet --release --package trellis-sim -- model mutations --seed $(SEED)
+	@$(INSTALL) build
+	@$(call driver,trellis-sim)
+	@. tests/scripts/cache.sh; sim="$$CARGO_TARGET_DIR/fast/trellis-sim"; "$$sim" model exhaustive && \
+		"$$sim" model walk --seed $(SEED) --seconds $(SECONDS) && "$$sim" model mutations --seed $(SEED)
 
 # With SEED=n, the run's history is kept.
 sim:
-	@sh tests/scripts/install.sh build
-	@$(CARGO) build --quiet --release --package trellis-sim
-	@. tests/scripts/cache.sh; mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/release/trellis-sim" whole \
+	@$(INSTALL) build
+	@$(call driver,trellis-sim)
+	@. tests/scripts/cache.sh; mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/fast/trellis-sim" whole \
 		$(if $(filter command,$(origin SEED)),--seed $(SEED),--seeds $(or $(SEEDS),1..50) --results "$$BUILD_CACHE/results/sim.jsonl") \
 		$(if $(filter command,$(origin SECONDS)),--seconds $(SECONDS)) --histories "$$BUILD_CACHE/kept/sim" $(SIM)
 
 seeded-bugs:
-	@sh tests/scripts/install.sh test
+	@$(INSTALL) faults
 	@. tests/scripts/cache.sh; SEEDED_RESULTS="$$BUILD_CACHE/results/seeded-bugs.jsonl" \
 		$(CARGO) xtask seeded-bugs $(if $(BUGS),--only $(BUGS)) $(if $(INSTRUMENTS),--with $(INSTRUMENTS))
 
 # The slow-follower scenario needs an idle machine.
 disks:
-	@sh tests/scripts/install.sh build
-	@$(CARGO) build --release --package trellis --package trellis-chaos-disk --bins
-	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/release/trellis-chaos-disk" story $(DISKS) --seed $(SEED) \
-		--rounds $(or $(CUTS),10) --out "$$BUILD_CACHE/results/disks.jsonl"
+	@$(INSTALL) faults
+	@$(call driver,trellis-chaos-disk)
+	@$(SUITE_SERVER) mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/fast/trellis-chaos-disk" story $(DISKS) --trellis "$$server" \
+		--seed $(SEED) --rounds $(or $(CUTS),10) --out "$$BUILD_CACHE/results/disks.jsonl"
 
 fuzz:
 	@cd crates/wire && cargo +nightly fuzz run decoder -- -max_total_time=60

@@ -1,22 +1,21 @@
 # The image of Trellis: the program, the libraries it needs, no shell, no root.
 #
-#   docker build -f deploy/Dockerfile -t trellis .                           from source, half an hour the first time
+#   docker build -f deploy/Dockerfile -t trellis .                           from source
 #   docker build -f deploy/Dockerfile -t trellis --build-context build=DIR . with the program DIR/trellis, in seconds
 #
 # podman and buildah take the same words, and want `--format docker` beside for the health check. What is built outside has to run with Debian 12's C library (2.36).
 
 FROM docker.io/library/rust:1.95-slim-bookworm AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends g++ git libclang-dev make
+RUN apt-get update && apt-get install --yes --no-install-recommends g++ libclang-dev make
 WORKDIR /src
 COPY . .
-# The cache has RocksDB's C++, which takes most of the time, and what cargo built.
+# The cache keeps RocksDB and Cargo's output for the next build.
 RUN --mount=type=cache,target=/cache \
-    BUILD_CACHE=/cache sh tests/scripts/cargo.sh build --locked --release --package trellis --bin trellis \
-    && install -D --strip /cache/target/release/trellis /trellis
+    server=$(BUILD_CACHE=/cache sh tests/scripts/server.sh release) && install -D --strip "$server" /trellis
 
 # The C and C++ libraries, certificates, and a user called nonroot (65532).
 FROM gcr.io/distroless/cc-debian12:nonroot
-ARG VERSION=0.2.0
+ARG VERSION=0.3.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="trellis" \
       org.opencontainers.image.description="A replicated, highly available beanstalkd" \

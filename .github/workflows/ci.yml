@@ -22,9 +22,9 @@ jobs:
       - uses: actions/cache@v4
         with:
           path: ~/.cache/trellis
-          key: ci-${{ hashFiles('Cargo.lock', 'tests/scripts/*.sh', 'crates/store/rocksdb.sh') }}
+          key: ci-${{ hashFiles('Cargo.lock', 'tests/scripts/*.sh', 'crates/store/build/*.rs') }}
           restore-keys: ci-
       # Root is needed for the tests that inject network and disk faults.
-      - run: sudo env "PATH=$PATH" "BUILD_CACHE=$HOME/.cache/trellis" "CARGO_TARGET_DIR=$RUNNER_TEMP/target" .ci/run
+      - run: sudo env "PATH=$PATH" "BUILD_CACHE=$HOME/.cache/trellis" "CARGO_TARGET_DIR=$RUNNER_TEMP/target" CI=true .ci/run
       - name: Make the cache readable
         run: sudo chown -R "$(id -u)" ~/.cache/trellis

@@ -1,7 +1,7 @@
 use std::fmt;
 
 use anyhow::{Result, bail};
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 
 use crate::{
     arena::Setup,

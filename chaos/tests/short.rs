@@ -4,18 +4,12 @@
 use std::env;
 
 use trellis_chaos::{Settings, Story, account::Word, tell};
-use trellis_testkit::{network::Network, process::trellis_binary};
+use trellis_testkit::process::trellis_binary;
 
 /// What a checked build on a busy machine acknowledges in a second, at least.
 const RATE: f64 = 50.0;
 
 fn told(name: &str) {
-    if !Network::is_possible() {
-        let why = "networks need root";
-        assert!(env::var_os("CI").is_none(), "{why}");
-        println!("not told here: {why}");
-        return;
-    }
     let seed = env::var("CHAOS_SEED").ok();
     let seed = seed.and_then(|text| text.parse().ok()).unwrap_or(1);
     println!(

@@ -1,10 +1,10 @@
 //! Generates messages and services from `proto/` without a `protoc` on the machine.
 
-use std::{env, error::Error, path::PathBuf};
+use std::{error::Error, path::Path};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Asked at run time: checkouts that share a target folder share this program too.
-    let protos = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
+    // Relative, because checkouts that share a target directory also share the list of watched files.
+    let protos = Path::new("../../proto");
     let files = [
         "trellis/managed.proto",
         "trellis/queue.proto",
@@ -18,7 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     println!("cargo:rerun-if-changed=build.rs");
 
-    let descriptors = protox::compile(files, [&protos])?;
+    let descriptors = protox::compile(files, [protos])?;
     tonic_prost_build::configure()
         // Payloads are sliced out of the received frame instead of being copied.
         .bytes(".")

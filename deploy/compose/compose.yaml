@@ -7,7 +7,8 @@ name: trellis
 
 x-node: &node
   image: ${TRELLIS_IMAGE:-trellis}
-  build: {context: ../.., dockerfile: deploy/Dockerfile}
+  # trellis-0 provides the image. Parallel builds of one tag collide in Docker's containerd image store.
+  pull_policy: never
   restart: unless-stopped
   # Longer than drain_timeout_s.
   stop_grace_period: 45s
@@ -29,6 +30,8 @@ x-settings: &settings
 services:
   trellis-0:
     <<: *node
+    build: {context: ../.., dockerfile: deploy/Dockerfile}
+    pull_policy: missing
     environment: {<<: *settings, TRELLIS_NAME: trellis-0}
     volumes: ["trellis-0:/var/lib/trellis"]
   trellis-1:

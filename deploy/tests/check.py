@@ -89,6 +89,13 @@ def check_versions():
             problem(f"{what} is {found}, and Cargo.toml says {wanted}")
 
 
+def check_compose():
+    services = yaml.safe_load((DEPLOY / "compose/compose.yaml").read_text())["services"].values()
+    built = [service["image"] for service in services if "build" in service]
+    if len(built) != len(set(built)):
+        problem("several services in compose.yaml build the same tag")
+
+
 def check_kustomize(write):
     text = kustomize_base()
     if write:
@@ -124,6 +131,7 @@ def run(*command, stdin=None, cwd=None):
 
 def main():
     check_versions()
+    check_compose()
     check_kustomize("--write" in sys.argv[1:])
     check_chart()
     check_python()

@@ -50,11 +50,6 @@ fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
     );
     fs::write(folder.path().join("nginx.conf"), config).expect("written");
     let mut nginx = Command::new("nginx");
-    // Debian installs it outside of an ordinary user's path.
-    nginx.env(
-        "PATH",
-        format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default()),
-    );
     nginx
         .arg("-p")
         .arg(folder.path())

@@ -60,13 +60,6 @@ fn rerun_in_namespace() {
         command.args(UNSHARE_FLAGS).arg(program);
         command
     };
-    let probe = unshare("true").output();
-    if !probe.is_ok_and(|output| output.status.success()) {
-        let reason = "network namespaces require root";
-        assert!(env::var_os("CI").is_none(), "{reason}");
-        println!("skipped: {reason}");
-        return;
-    }
     // Go cannot fetch the client library from inside the namespace. This does nothing if it is cached.
     let download = Command::new("go")
         .args(["mod", "download"])

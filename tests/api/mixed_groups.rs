@@ -12,29 +12,37 @@ use std::{
 use serde_json::{Value, json};
 use trellis_testkit::process::trellis_binary;
 use trellis_tests::{
-    Nodes, program_of,
+    Nodes, Release,
     user::{User, text, user_at},
     wait_for,
 };
 use tungstenite::{Message, WebSocket};
 
-const RELEASE: &str = "1f0abf3";
-
 /// Re-encoding would change its spacing and field order, and with them its idempotency fingerprint.
 const SEND: &str = r#"{ "priority" : 7,  "body" : {"z": 1.50, "a": "\u0041"} }"#;
 
 #[test]
-fn every_route_works_in_both_directions_after_upgrading_the_token_group() {
-    check_upgrade_of(0);
+fn release_1a58b01_serves_every_route_beside_an_upgraded_token_group() {
+    check_upgrade_of(Release::V0_2, 0);
 }
 
 #[test]
-fn every_route_works_in_both_directions_after_upgrading_the_other_group() {
-    check_upgrade_of(1);
+fn release_1a58b01_serves_every_route_beside_an_upgraded_other_group() {
+    check_upgrade_of(Release::V0_2, 1);
 }
 
-fn check_upgrade_of(upgraded: usize) {
-    let mut groups = start_old_groups();
+#[test]
+fn release_1f0abf3_serves_every_route_beside_an_upgraded_token_group() {
+    check_upgrade_of(Release::V0_1, 0);
+}
+
+#[test]
+fn release_1f0abf3_serves_every_route_beside_an_upgraded_other_group() {
+    check_upgrade_of(Release::V0_1, 1);
+}
+
+fn check_upgrade_of(release: Release, upgraded: usize) {
+    let mut groups = start_old_groups(release);
     let apis = groups.each_ref().map(api_address);
     let routes = documented_routes(user_at(apis[0]));
     let originals = [0, 1].map(|owner| {
@@ -75,7 +83,7 @@ fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage
         client.check_schedules();
         client.check_tokens();
         client.check_deletion();
-        // Last, because the previous release keeps taking messages briefly after a webhook is removed.
+        // Last, because release 0.1.0 keeps taking messages briefly after a webhook is removed.
         client.check_consumer();
         assert_eq!(client.untested.take(), BTreeSet::new(), "untested routes");
     }
@@ -87,8 +95,8 @@ fn api_address(group: &Nodes) -> SocketAddr {
 }
 
 /// Two single-node groups. Group N owns the queues whose names start with `gN.`.
-fn start_old_groups() -> [Nodes; 2] {
-    let binary = program_of(RELEASE);
+fn start_old_groups(release: Release) -> [Nodes; 2] {
+    let binary = release.program();
     let mut groups = [0, 1].map(|number| {
         let mut group = Nodes::prepare(1, &binary);
         let api = api_address(&group).to_string();

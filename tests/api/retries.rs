@@ -2,7 +2,6 @@
 //! on queues: the cluster counts, and not the worker.
 
 use std::{
-    env,
     fs::{self, File},
     net::SocketAddr,
     os::unix::process::CommandExt as _,
@@ -33,10 +32,8 @@ fn a_job_that_always_fails_is_tried_three_times_and_comes_back_by_one_command() 
     };
     let ask = |line: &str| trellis(&binary, cluster.api_address(here), line);
     let trellis = |line: &str| ask(line).unwrap_or_else(|why| panic!("{line}: {why}"));
-    let workers = WORKERS
+    let workers: Vec<_> = WORKERS
         .iter()
-        .filter(|worker| **worker != "failing-laravel" || has_laravel());
-    let workers: Vec<_> = workers
         .map(|name| {
             trellis(&format!(
                 "set {name} --max-retries 2 --retry-delay 1 --dead-letter-queue failed --create-dead-letter-queue"
@@ -97,24 +94,6 @@ fn trellis(binary: &Path, api: SocketAddr, line: &str) -> Result<Value, String> 
         true => Ok(serde_json::from_slice(&ended.stdout).unwrap_or_default()),
         false => Err(String::from_utf8_lossy(&ended.stderr).into_owned()),
     }
-}
-
-/// Debian packages it; where it is missing the other two tell the story. In CI all must be there.
-fn has_laravel() -> bool {
-    let look = "exit(@include('Illuminate/autoload.php') ? 0 : 1);";
-    let found = Command::new("php")
-        .args(["-r", look])
-        .stderr(Stdio::null())
-        .status();
-    let found = found.is_ok_and(|status| status.success());
-    assert!(
-        found || env::var_os("CI").is_none(),
-        "php-laravel-framework is missing"
-    );
-    if !found {
-        println!("no Laravel here: its worker is left out");
-    }
-    found
 }
 
 /// A program that puts a job into the tube that is called like it, and fails at it for ever.

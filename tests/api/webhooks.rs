@@ -15,7 +15,7 @@ use std::{
 
 use http::{HeaderMap, HeaderName};
 use jiff::Timestamp;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 use standardwebhooks::Webhook;
 use trellis_testkit::{

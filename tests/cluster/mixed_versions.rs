@@ -1,4 +1,4 @@
-//! Nodes of the previous release and current ones in one cluster, under managed load.
+//! Nodes of an earlier release and current ones in one cluster, under managed load.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -10,14 +10,13 @@ use trellis_checker::{
     check,
     history::{self, Demands, Header, NodeEvent, Stage, managed::ManagedLoad},
 };
+use trellis_queue::FEATURE_LEVEL;
 use trellis_testkit::{
     process::trellis_binary,
     recording::{Address, Apis, Recording},
 };
-use trellis_tests::{Nodes, program_of, wait_for};
+use trellis_tests::{Nodes, Release, wait_for};
 
-/// The release with feature level 2.
-const RELEASE: &str = "1f0abf3";
 /// The fault number of a rolling upgrade.
 const UPGRADE: u32 = 44;
 
@@ -72,20 +71,30 @@ fn levels(nodes: &Nodes) -> [Option<u64>; 3] {
 }
 
 #[test]
-fn mixed_versions_agree_roll_back_and_finish_the_upgrade_under_managed_load() {
+fn release_1a58b01_agrees_rolls_back_and_finishes_the_upgrade_under_managed_load() {
+    check_upgrade_from(Release::V0_2);
+}
+
+#[test]
+fn release_1f0abf3_agrees_rolls_back_and_finishes_the_upgrade_under_managed_load() {
+    check_upgrade_from(Release::V0_1);
+}
+
+fn check_upgrade_from(release: Release) {
     let seed = std::env::var("TRELLIS_SEED")
         .map_or(1, |seed| seed.parse().expect("TRELLIS_SEED is a number"));
     println!(
-        "replay: TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-tests --test cluster mixed_versions::"
+        "replay: TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-tests --test cluster mixed_versions::release_{}",
+        release.commit
     );
-    let old = program_of(RELEASE);
+    let old = release.program();
     let new = trellis_binary().expect("the binary was built");
 
     let mut nodes = Nodes::prepare(3, &old);
     let mut apis = Apis {
         addresses: Vec::new(),
         receiver: Ipv4Addr::LOCALHOST,
-        level: 2,
+        level: release.level,
     };
     let mut addresses = Vec::new();
     for node in 0..3 {
@@ -125,18 +134,20 @@ fn mixed_versions_agree_roll_back_and_finish_the_upgrade_under_managed_load() {
         }
         assert_eq!(
             levels(&nodes),
-            [Some(2); 3],
+            [Some(release.level.into()); 3],
             "the load must not raise the level"
         );
     }
 
     let admin = format!("http://{}", nodes.admin_address(0));
     output(Command::new(&new).args(["upgrade", "finish", "--addr", &admin]));
-    wait_for("level 3 on all nodes", || {
+    wait_for("the new level on all nodes", || {
         let levels = levels(&nodes);
-        (levels == [Some(3); 3]).then_some(()).ok_or(levels)
+        (levels == [Some(FEATURE_LEVEL.into()); 3])
+            .then_some(())
+            .ok_or(levels)
     });
-    recording.managed().reached_level(3);
+    recording.managed().reached_level(FEATURE_LEVEL);
     wait_for_scenarios(&recording, 6);
 
     recording.end().expect("final states");

@@ -1,9 +1,6 @@
 //! A node falls silent: it lives, and its packets go nowhere. Each node has a network of its own, so this needs root.
 
-use std::{
-    env,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use trellis_testkit::process::trellis_binary;
 use trellis_tests::{Load, Network, Roles, rounds, summary};
@@ -11,12 +8,6 @@ use trellis_tests::{Load, Network, Roles, rounds, summary};
 /// Promise P4, for a machine that does not even close its connections.
 #[test]
 fn the_leader_falls_silent_and_clients_of_the_others_see_a_pause() {
-    if !Network::is_possible() {
-        let why = "networks need root";
-        assert!(env::var_os("CI").is_none(), "{why}");
-        println!("not told here: {why}");
-        return;
-    }
     let binary = trellis_binary().expect("the binary was built");
     let mut gaps = Vec::new();
     for round in 0..rounds(1) {

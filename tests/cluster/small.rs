@@ -13,17 +13,6 @@ const MIB: usize = 1024 * 1024;
 /// Jobs of one batch of puts.
 const BATCH: usize = 250;
 
-/// Whether machines can be made here. With CI set they must be.
-fn is_possible() -> bool {
-    let possible = rustix::process::geteuid().is_root();
-    let why = "small disks and memories need root";
-    assert!(possible || env::var_os("CI").is_none(), "{why}");
-    if !possible {
-        println!("not told here: {why}");
-    }
-    possible
-}
-
 /// Puts a batch of jobs through node `node`, of `size` bytes each that no compression makes smaller. Returns
 /// those that were taken.
 ///
@@ -132,9 +121,6 @@ fn start_again_and_empty(machines: &mut SmallMachines, jobs: &[JobId]) {
 
 #[test]
 fn puts_are_refused_before_small_disks_are_full() {
-    if !is_possible() {
-        return;
-    }
     let binary = trellis_binary().expect("the binary was built");
     let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
     let jobs = fill(&mut machines, 16 * 1024, 256 * MIB / (16 * 1024));
@@ -144,9 +130,6 @@ fn puts_are_refused_before_small_disks_are_full() {
 
 #[test]
 fn history_gives_way_to_jobs_on_small_disks() {
-    if !is_possible() {
-        return;
-    }
     let binary = trellis_binary().expect("the binary was built");
     let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
     let api = user_at(SmallMachines::api_address(&machines.nodes));
@@ -171,9 +154,6 @@ fn history_gives_way_to_jobs_on_small_disks() {
 /// Its disk has no room for a snapshot next to its state, so the leader must keep the entries that it lacks.
 #[test]
 fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
-    if !is_possible() {
-        return;
-    }
     let binary = trellis_binary().expect("the binary was built");
     let mut machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
     let jobs = fill_to(&machines, 136 * MIB);
@@ -223,9 +203,6 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
 
 #[test]
 fn puts_are_refused_before_a_small_memory_is_full() {
-    if !is_possible() {
-        return;
-    }
     let binary = trellis_binary().expect("the binary was built");
     let mut machines = SmallMachines::with_memory(&binary, 128).expect("machines");
     let jobs = fill(&mut machines, 1, 200_000);
@@ -235,9 +212,6 @@ fn puts_are_refused_before_a_small_memory_is_full() {
 
 #[test]
 fn one_short_disk_stops_nobody_else() {
-    if !is_possible() {
-        return;
-    }
     let binary = trellis_binary().expect("the binary was built");
     let machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
     let beside = machines.nodes.data_dir(2).join("somebody-elses");
@@ -262,9 +236,6 @@ fn one_short_disk_stops_nobody_else() {
 /// Between two snapshots, the log alone can take a nearly full disk below its mark.
 #[test]
 fn a_brief_shortage_disconnects_no_client() {
-    if !is_possible() {
-        return;
-    }
     let binary = trellis_binary().expect("the binary was built");
     let machines = SmallMachines::with_disks(&binary, [256; 3]).expect("machines");
     for node in [(machines.nodes.leader() + 1) % 3, machines.nodes.leader()] {
@@ -299,9 +270,6 @@ fn a_brief_shortage_disconnects_no_client() {
 /// It takes nothing in while it is left out, and so does not hear that the jobs on its disk are gone.
 #[test]
 fn the_smallest_disk_comes_back_when_its_jobs_are_gone() {
-    if !is_possible() {
-        return;
-    }
     let binary = trellis_binary().expect("the binary was built");
     let mut machines = SmallMachines::with_disks(&binary, [1_024, 1_024, 256]).expect("machines");
     let mut jobs = Vec::new();

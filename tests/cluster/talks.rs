@@ -21,9 +21,6 @@ const SOON: Duration = Duration::from_secs(30);
 /// The edges of docs/protocol.md.
 const EDGES: u32 = 147;
 
-/// Debian's beanstalkd.
-const BEANSTALKD: &str = "/usr/bin/beanstalkd";
-
 fn here() -> &'static Path {
     Path::new(".")
 }
@@ -71,7 +68,7 @@ fn all_as_written(backend: &Backend) {
 
 fn beanstalkd(flags: &[String]) -> io::Result<Server> {
     Server::start(ServerCommand {
-        program: BEANSTALKD.into(),
+        program: "beanstalkd".into(),
         first: Vec::new(),
         flags: flags.to_vec(),
         always_stores: false,
@@ -99,12 +96,6 @@ fn one_node(binary: &Path, flags: &[String]) -> io::Result<Server> {
 
 #[test]
 fn debians_beanstalkd_speaks_as_written() {
-    if !Path::new(BEANSTALKD).exists() {
-        let why = format!("{BEANSTALKD} is not installed");
-        assert!(env::var_os("CI").is_none(), "{why}");
-        println!("{why}: this fixture is left out");
-        return;
-    }
     all_as_written(&Backend {
         name: "Debian's beanstalkd".into(),
         dialect: Dialect::Beanstalkd,

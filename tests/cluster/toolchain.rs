@@ -1,11 +1,11 @@
-//! `make run` on a machine with an outdated Rust, against a local server that stands in for rustup's.
+//! The set-up of `make run` and `make test`, with stand-ins for rustup's server and for apt-get.
 
 use std::{
     env::consts::ARCH,
     fs,
     io::{BufRead as _, BufReader, Write as _},
     net::TcpListener,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{PermissionsExt as _, symlink},
     path::Path,
     process::{Command, Output},
     thread,
@@ -65,6 +65,53 @@ fn shell(home: &Path, server: &str, line: &str) -> Output {
         .expect("it runs")
 }
 
+fn write_script(path: &Path, body: &str) {
+    fs::write(path, format!("#!/bin/sh\n{body}\n")).expect("a file");
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("a file");
+}
+
+/// Installs the groups of all tiers as this user, on a system with hardly any program. Returns the error output.
+fn install_on_bare_system(user_id: u32, apt_get: &str) -> String {
+    let home = temporary_folder().expect("a directory");
+    let bin = home.path().join("bin");
+    fs::create_dir(&bin).expect("a directory");
+    for tool in "awk dirname env grep ln mkdir mktemp rm sh sort tail tr".split(' ') {
+        symlink(Path::new("/usr/bin").join(tool), bin.join(tool)).expect("a link");
+    }
+    write_script(&bin.join("id"), &format!("echo {user_id}"));
+    write_script(&bin.join("apt-get"), apt_get);
+    let line = "PATH=~/bin sh tests/scripts/install.sh nextest test clients faults";
+    let output = shell(home.path(), "", line);
+    assert!(!output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn an_ordinary_user_is_told_all_missing_packages_in_one_message() {
+    let errors = install_on_bare_system(1000, "exit 1");
+    assert_eq!(errors.lines().count(), 1, "{errors}");
+    let packages: Vec<_> = errors.split_whitespace().collect();
+    for package in ["g++", "curl", "php-cli", "nodejs", "faketime"] {
+        assert!(packages.contains(&package), "{package}: {errors}");
+    }
+    for server in ["beanstalkd", "haproxy", "nginx-light"] {
+        assert!(!packages.contains(&server), "{server}: {errors}");
+    }
+}
+
+#[test]
+fn packages_cannot_start_or_enable_a_service() {
+    // Shows which commands a maintainer script would find, and then fails, which ends the installation.
+    let apt_get = r#"[ "$1" = install ] || exit 0
+        for word; do case $word in DPkg::Path=*) PATH=${word#*=} ;; esac; done
+        for helper in deb-systemd-helper deb-systemd-invoke invoke-rc.d update-rc.d; do
+            [ "$(command -v $helper)" -ef /bin/true ] && echo "$helper does nothing"
+        done
+        exit 1"#;
+    let errors = install_on_bare_system(0, apt_get);
+    assert_eq!(errors.matches("does nothing").count(), 4, "{errors}");
+}
+
 #[test]
 fn rust_is_installed_into_the_build_cache_and_nowhere_else() {
     let home = temporary_folder().expect("a directory");
@@ -72,8 +119,7 @@ fn rust_is_installed_into_the_build_cache_and_nowhere_else() {
     fs::create_dir_all(home.join(".cargo/bin")).expect("a directory");
     for tool in ["cargo", "rustc"] {
         let path = home.join(".cargo/bin").join(tool);
-        fs::write(&path, format!("#!/bin/sh\necho {tool} 1.63.0\n")).expect("a file");
-        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("a file");
+        write_script(&path, &format!("echo {tool} 1.63.0"));
     }
     let text = |line: &str| String::from_utf8(shell(home, "", line).stdout).expect("text");
     let user_files = || text("find ~ -name .cache -prune -o -print | sort; cat ~/.cargo/bin/*");

@@ -2,13 +2,11 @@
 
 use std::{net::SocketAddr, path::Path, process::Command, time::Duration};
 
+use trellis_queue::FEATURE_LEVEL;
 use trellis_testkit::{admin::ask, process::trellis_binary};
-use trellis_tests::{Client, Load, Nodes, program_of, unpack, wait_for};
+use trellis_tests::{Client, Load, Nodes, Release, wait_for};
 use trellis_types::{JobId, Priority, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
-
-/// The release that users' folders and clusters come from.
-const RELEASE: &str = "500ebc8";
 
 fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a good name")
@@ -93,13 +91,20 @@ fn assert_no_queue_yet(api: SocketAddr) {
     assert!(refused.body.contains("trellis-1"), "{}", refused.body);
 }
 
-/// The whole way of an upgrade: one by one, back again because something else went wrong, once more, and for good.
 #[test]
-fn a_cluster_is_upgraded_taken_back_and_upgraded_for_good_while_clients_work() {
-    let (old, new) = (
-        program_of(RELEASE),
-        trellis_binary().expect("the binary was built"),
-    );
+fn release_1a58b01_is_upgraded_rolled_back_and_upgraded_for_good_while_clients_work() {
+    check_upgrade_from(Release::V0_2);
+}
+
+#[test]
+fn release_500ebc8_is_upgraded_rolled_back_and_upgraded_for_good_while_clients_work() {
+    check_upgrade_from(Release::FIRST);
+}
+
+/// Upgrades the nodes one at a time, rolls them back, upgrades them again, and finishes the upgrade.
+fn check_upgrade_from(release: Release) {
+    let old = release.program();
+    let new = trellis_binary().expect("the binary was built");
     let mut nodes = Nodes::prepare(3, &old);
     nodes.run_all();
     let kept = Kept::put(nodes.address(0));
@@ -108,18 +113,18 @@ fn a_cluster_is_upgraded_taken_back_and_upgraded_for_good_while_clients_work() {
     let api = SocketAddr::from((clients.ip(), clients.port() + 3));
     let setting = ("TRELLIS_API_LISTEN".to_owned(), api.to_string());
     for program in [&new, &old, &new] {
-        // The older program knows no such setting.
+        // The first release has no such setting.
         let settings = [setting.clone()].into_iter().filter(|_| program == &new);
         nodes.launch(0).variables = settings.collect();
         for node in 0..3 {
             replace(&mut nodes, node, program);
-            if program == &new && node == 0 {
+            if program == &new && node == 0 && release.level == 1 {
                 assert_no_queue_yet(api);
             }
         }
         assert_eq!(
             levels(&nodes),
-            [Some(1); 3],
+            [Some(release.level.into()); 3],
             "nobody has said that there is no way back"
         );
         kept.assert_all_there(nodes.address(1));
@@ -135,9 +140,9 @@ fn a_cluster_is_upgraded_taken_back_and_upgraded_for_good_while_clients_work() {
         "{}",
         String::from_utf8_lossy(&finish.stderr)
     );
-    wait_for("level 3 on all nodes", || {
+    wait_for("the new level on all nodes", || {
         let seen = levels(&nodes);
-        if seen == [Some(3); 3] {
+        if seen == [Some(FEATURE_LEVEL.into()); 3] {
             Ok(())
         } else {
             Err(seen)
@@ -167,7 +172,7 @@ fn a_cluster_is_upgraded_taken_back_and_upgraded_for_good_while_clients_work() {
 fn a_folder_of_the_release_opens_whole() {
     let program = trellis_binary().expect("the binary was built");
     let mut nodes = Nodes::prepare(1, &program);
-    unpack(RELEASE, nodes.data_dir(0).parent().expect("a folder"));
+    Release::FIRST.unpack(nodes.data_dir(0).parent().expect("a folder"));
     nodes.run_all();
 
     let mut client = Client::connect(nodes.address(0)).expect("a client");

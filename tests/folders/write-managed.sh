@@ -1,10 +1,11 @@
 #!/bin/sh
-# Writes the archive that tests/cluster/folders.rs opens, with the binary of a release that has managed queues. Needs curl, jq and nc.
+# Writes the archive that tests/cluster/folders opens, with the binary of a release that has managed queues. Needs curl, jq and nc.
 #
-#   sh tests/folders/write-managed.sh 1f0abf3
+#   sh tests/folders/write-managed.sh 1a58b01
 #
 # The archive has a data directory as kill -9 left it (node-0), a backup (backup.trellis), the release's own API
 # responses (expected.json), and a token and a webhook secret that are valid only for this data. Write it once per release.
+# level-3.sh adds to it.
 set -eu
 
 cd "$(dirname "$0")"
@@ -27,6 +28,7 @@ api() { path=$1; shift; curl -sS --noproxy '*' --fail-with-body "http://$TRELLIS
 queues() { "$program" queues "$@"; }
 await() { until api "queues/$1" 2>/dev/null | jq -e "$2" | grep -q true; do sleep 0.1; done; }
 await default '.name == "default"'
+. ./level-3.sh
 
 # Message 1 is a dead letter, 2 awaits a retry and blocks 3, and 4 has another key.
 queues create ledger --per-key-ordered --per-key-fair --dead-letter-queue failed --create-dead-letter-queue
@@ -52,6 +54,7 @@ say 'use plain\r\nput 1 0 60 1\r\n8\r\nreserve-job 8\r\nbury 8 7\r\nput 1 400000
 queues pause plain
 api tokens -d '{"name": "reader", "rights": ["read:ledger"]}' | jq -j .token >"$work/token"
 "$program" tubes place 'placed.*' --group 0
+write_level_3_state
 "$program" snapshot
 
 # The rest is only in the log. The webhook is paused, so nothing connects to its URL.
@@ -67,11 +70,12 @@ queues create ticks
 "$program" schedules run leap
 "$program" schedules pause leap
 "$program" schedules create once --at 2999-01-01T00:00:00Z --url "http://$TRELLIS_API/unused" >/dev/null
-queues send ticks 13 --label moved=yes
-api queues/ticks/actions -d '{"action": "move", "to": "batch", "ids": ["msg_13"]}'
+moved=$(queues send ticks 13 --label moved=yes --json | jq '.messages[0].id')
+api queues/ticks/actions -d "{\"action\": \"move\", \"to\": \"batch\", \"ids\": [$moved]}"
+write_level_3_log
 
 paths='schedules tokens queues/ledger/keys'
-for queue in ledger failed limited plain hook batch ticks schedule%2Fonce; do
+for queue in ledger failed limited plain hook batch ticks schedule%2Fonce archived options events.fifo; do
     paths="$paths queues/$queue/stats"
     for state in ready delayed dead; do paths="$paths queues/$queue/messages?state=$state"; done
 done
@@ -83,9 +87,9 @@ queues create idle
 children="$children $!"
 await idle '.waiting == 1'
 queues create last --max-retries 0 --exhausted bury --processing-timeout 5
-queues send last 14
+reserved=$(queues send last 14 --json | jq -r '.messages[0].id | ltrimstr("msg_")')
 queues send last 15
-printf 'reserve-job 14\r\n' | nc 127.0.0.1 "$port" &
+printf 'reserve-job %s\r\n' "$reserved" | nc 127.0.0.1 "$port" &
 children="$children $!"
 await last '.in_flight == 1'
 queues pull last --idempotency-key pull
@@ -94,5 +98,5 @@ api queues/last | jq -e '.in_flight == 2'
 kill -9 $node
 wait $node || true
 rm -f "$work/node-0/LOCK" "$work/node-0/pid"
-tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret
+tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret level-3
 ls -l "$commit.tar.gz"

@@ -7,5 +7,7 @@ export BUILD_CACHE CARGO_TARGET_DIR
 [ ! -d "${CARGO_HOME:-$HOME/.cargo}/bin" ] || PATH=${CARGO_HOME:-$HOME/.cargo}/bin:$PATH
 # The Rust toolchain, cargo-nextest and actionlint that install.sh provides.
 PATH=$BUILD_CACHE/rust/bin:$BUILD_CACHE/actionlint/bin:$BUILD_CACHE/nextest/bin:$PATH
+# Debian gives only root the sbin directories. The servers that install.sh unpacks come last.
+PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin:$BUILD_CACHE/servers/bin
 export PATH
 mkdir -p "$BUILD_CACHE"

@@ -1,41 +1,49 @@
 #!/bin/sh
-# cargo, with the build kept outside the checkout and RocksDB linked from the cache: its C++ is compiled once, not at
-# every change of a Rust flag. Before tests that start the server, it also rebuilds the server.
+# Runs cargo with its output in the build cache, and with the dependency features of the whole workspace, so that all
+# commands share one build. Before tests that start the server, it also rebuilds the server.
+#
+# server.sh builds the optimized server, which must not have the features that tests add.
 set -eu
 
 cd "$(dirname "$0")/../.."
 . tests/scripts/cache.sh
 
-# The selected packages, as cargo options; empty for the whole workspace.
+case ${1:-} in
+    xtask)
+        # `cargo run` accepts only one package.
+        shift
+        sh tests/scripts/cargo.sh build --quiet --package xtask --bin xtask
+        exec "$CARGO_TARGET_DIR/debug/xtask" "$@"
+        ;;
+    build | check | clippy | test) command=$1; shift ;;
+    nextest) command="$1 ${2:-}"; shift $(($# > 1 ? 2 : 1)) ;;
+    *) exec cargo "$@" ;;
+esac
+
 packages=
-profile=
+profile=dev
 previous=
 for argument in "$@"; do
-    case $previous in -p | --package) packages="$packages -p $argument" ;; esac
+    case $previous in
+        -p | --package) packages="$packages $argument" ;;
+        --cargo-profile) profile=$argument ;;
+        --profile) [ "${command% *}" = nextest ] || profile=$argument ;;
+    esac
     case $argument in
         --) break ;;
-        --package=*) packages="$packages -p ${argument#*=}" ;;
-        -p?*) packages="$packages -p ${argument#-p}" ;;
-        -r | --release) profile=--release ;;
+        --package=*) packages="$packages ${argument#*=}" ;;
+        -p?*) packages="$packages ${argument#-p}" ;;
+        -r | --release) profile=release ;;
     esac
     previous=$argument
 done
 
-needs_rocksdb() {
-    case "$*" in
-        fmt* | "xtask tidy"*) return 1 ;;
-        xtask* | *--workspace*) return 0 ;;
-    esac
-    # shellcheck disable=SC2086 # one option per word
-    [ -z "$packages" ] || cargo tree --quiet --prefix none $packages | grep '^librocksdb-sys ' >/dev/null
-}
-
 # Cargo builds a binary only for the integration tests of its own package. Other tests would start a stale one.
 needs_server() {
     [ -z "${TRELLIS_BIN:-}" ] || return 1
-    case "$*" in
+    case "$command $*" in
         *--no-run*) return 1 ;;
-        test* | "nextest run"* | "xtask test"*) ;;
+        test* | "nextest run"*) ;;
         *) return 1 ;;
     esac
     case "$packages " in
@@ -46,16 +54,12 @@ needs_server() {
 }
 
 if needs_server "$@"; then
-    # Unlike `cargo build`, this selects the same dependency features as `make test`, so it reuses that build.
-    sh tests/scripts/cargo.sh test --workspace --no-run --test options $profile
+    sh tests/scripts/server.sh "$profile" >/dev/null
 fi
-if needs_rocksdb "$@"; then
-    if [ ! -e "${ROCKSDB_LIB_DIR:-/nowhere}/librocksdb.a" ]; then
-        # The script says on its last line where the library is; what it says before is for a person to read.
-        said=$(sh crates/store/rocksdb.sh)
-        ROCKSDB_LIB_DIR=$(printf '%s\n' "$said" | tail -n 1)
-    fi
-    ROCKSDB_STATIC=1
-    export ROCKSDB_LIB_DIR ROCKSDB_STATIC
-fi
-exec cargo "$@"
+case "$packages: $* " in
+    *" --workspace "*) ;;
+    :*) set -- --workspace "$@" ;;
+    *) [ "$profile" = release ] || set -- --package trellis-features "$@" ;;
+esac
+# shellcheck disable=SC2086 # one or two words
+exec cargo $command "$@"

@@ -1,66 +1,128 @@
 #!/bin/sh
 # Installs missing dependencies on Debian or Ubuntu.
 #
-#   sh tests/scripts/install.sh rust       a Rust toolchain in the build cache, unless the system has a recent one
-#   sh tests/scripts/install.sh build      rust, a C++ compiler, libclang and nc
-#   sh tests/scripts/install.sh test       build, and the services and tools that the tests use
-#   sh tests/scripts/install.sh clients    test, sqs, the client libraries of six languages, and a browser
-#   sh tests/scripts/install.sh sqs        HAProxy and the Python packages of tests/sqs
-#   sh tests/scripts/install.sh nextest    build, and the test runner
-#   sh tests/scripts/install.sh dashboard  Node.js and the npm packages that check the dashboard
-#   sh tests/scripts/install.sh deploy     the tools that check deploy/: promtool, HAProxy, dpkg-dev, Helm, Python packages
-#   sh tests/scripts/install.sh package    build, dpkg-dev and Helm
-#   sh tests/scripts/install.sh scripts    actionlint and ShellCheck
-#   sh tests/scripts/install.sh python     the Python packages of deploy, which include ruff and mypy
-#   sh tests/scripts/install.sh memory     Python and the tools that `make memory-check` runs
-#   sh tests/scripts/install.sh peers      the servers that `make bench-peers` compares with, where available
-#   sh tests/scripts/install.sh managed    the servers that `make bench-managed` uses
+#   sh tests/scripts/install.sh GROUP...
 #
-# It never prompts: it runs apt-get as root or through passwordless sudo. Everything else goes into the build cache. If
-# nothing is missing, it makes no network request.
+#   rust       a Rust toolchain in the build cache, unless the system has a recent one
+#   build      rust, a C++ compiler, libclang, Git and nc
+#   nextest    build, and the test runner
+#   test       build, curl, beanstalkd and HAProxy
+#   faults     test, and the tools that inject network, clock and disk faults
+#   clients    test, sqs, dashboard, nginx, the client libraries of six languages, and a browser
+#   sqs        HAProxy and the Python packages of tests/sqs
+#   dashboard  Node.js and the npm packages that check the dashboard
+#   deploy     python, and the tools that check deploy/: promtool, HAProxy, dpkg-dev and Helm
+#   package    build, dpkg-dev and Helm
+#   scripts    actionlint and ShellCheck
+#   python     the Python packages of deploy, which include ruff and mypy
+#   memory     Python and the tools that `make memory-check` runs
+#   peers      the servers that `make bench-peers` compares with, where available
+#   managed    the servers that `make bench-managed` uses
+#
+# It never prompts, and starts or enables no service. It first installs the Debian packages of all groups in one step, as
+# root or through passwordless sudo. Everything else, including servers, goes into the build cache. If nothing is missing,
+# it makes no network request.
 set -eu
 
 cd "$(dirname "$0")/../.."
 . tests/scripts/cache.sh
+. tests/scripts/packages.sh
 
 rust_wanted=1.95
-group=${1:-build}
 
-say() { printf '%s\n' "$*" >&2; }
-die() { say "install: $*"; exit 1; }
-
-has() { command -v "$1" >/dev/null 2>&1; }
 installed() { dpkg-query -W -f='${db:Status-Status}' "$1" 2>/dev/null | grep -qx installed; }
 
 # Prints the packages whose tool is missing. A tool from elsewhere (a Node.js of one's own, say) is as good as Debian's.
 missing_tools() {
     for pair in "$@"; do
-        has "${pair%%=*}" || printf '%s ' "${pair#*=}"
+        has "${pair%%=*}" || echo "${pair#*=}"
     done
 }
 
-knows_package() { apt-cache show "$1" 2>/dev/null | grep -q '^Package:'; }
+missing_python() {
+    missing_tools python3=python3
+    python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
+}
 
-apt_install() {
-    [ $# -gt 0 ] || return 0
-    has apt-get || die "missing: $* (and this system has no apt-get); install them and run again"
-    if [ "$(id -u)" = 0 ]; then
-        root=
-    elif has sudo && sudo -n true 2>/dev/null; then
-        root=sudo
-    else
-        die "missing: $*; run 'sudo apt-get install $*' and try again"
-    fi
-    say "install: apt-get install $*"
-    log=$(mktemp)
-    # A fresh system knows no packages before its first update.
-    if ! { $root apt-get update && $root env DEBIAN_FRONTEND=noninteractive \
-        apt-get install -y --no-install-recommends "$@"; } >"$log" 2>&1 </dev/null; then
-        tail -n 20 "$log" >&2
-        rm -f "$log"
-        die "apt-get can't install: $*"
-    fi
-    rm -f "$log"
+# missing_go_for PROGRAM: without micromamba, a missing program is compiled with Go.
+missing_go_for() {
+    has "$1" || has micromamba || has go || echo golang-go ca-certificates
+}
+
+# Prints a group and the groups that it includes, in the order of their installation.
+expand() {
+    case $1 in
+        build) expand rust ;;
+        nextest | test | package) expand build ;;
+        faults) expand test ;;
+        clients) expand test; expand sqs; expand dashboard ;;
+        deploy) expand python ;;
+        rust | sqs | dashboard | scripts | python | memory | peers | managed) ;;
+        *) die "unknown group '$1'; the groups are listed at the top of tests/scripts/install.sh" ;;
+    esac
+    echo "$1"
+}
+
+# Prints the Debian packages that a group needs and the system lacks.
+missing_packages() {
+    case $1 in
+        rust)
+            rust_is_new_enough || missing_tools curl=curl
+            [ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates
+            ;;
+        build)
+            missing_tools cc=gcc g++=g++ make=make git=git ar=binutils nc=netcat-openbsd
+            installed libclang-dev || has clang || echo libclang-dev
+            ;;
+        test) missing_tools curl=curl ;;
+        faults) missing_tools ip=iproute2 iptables=iptables faketime=faketime mkfs.ext4=e2fsprogs unshare=util-linux ;;
+        clients)
+            missing_tools php=php-cli ruby=ruby go=golang-go javac=default-jdk-headless mvn=maven jq=jq
+            for package in php-pda-pheanstalk ruby-beaneater; do installed $package || echo $package; done
+            # Not every release of Ubuntu has Laravel. On a fresh system apt knows no package yet, but Debian has it.
+            installed php-laravel-framework || ! { grep -qx ID=debian /etc/os-release ||
+                apt-cache show php-laravel-framework 2>/dev/null | grep -q '^Package:'; } || echo php-laravel-framework
+            # Ubuntu's package only points to a snap, so another browser is as good (CHROMIUM says where it is).
+            [ -n "${CHROMIUM:-}" ] || has google-chrome || missing_tools chromium=chromium
+            ;;
+        sqs) missing_python; missing_tools ip=iproute2 unshare=util-linux ;;
+        dashboard) missing_tools node=nodejs npm=npm ;;
+        deploy)
+            missing_tools dpkg-shlibdeps=dpkg-dev curl=curl ip=iproute2 nc=netcat-openbsd
+            has_helm || missing_go_for helm
+            ;;
+        package) missing_tools dpkg-shlibdeps=dpkg-dev; has_helm || missing_go_for helm ;;
+        scripts) missing_tools shellcheck=shellcheck; missing_go_for actionlint ;;
+        python) missing_python ;;
+        memory) missing_tools python3=python3 ip=iproute2 unshare=util-linux ;;
+    esac
+}
+
+# Installs what a group keeps in the build cache.
+install_into_cache() {
+    case $1 in
+        rust) install_rust ;;
+        nextest) install_nextest ;;
+        test) unpack beanstalkd beanstalkd; unpack haproxy haproxy ;;
+        clients) unpack nginx nginx-light; sh tests/clients/build.sh ;;
+        sqs) unpack haproxy haproxy; install_venv sqs tests/sqs/requirements.txt ;;
+        dashboard) install_dashboard ;;
+        deploy) unpack promtool prometheus; unpack haproxy haproxy; install_helm ;;
+        package) install_helm ;;
+        scripts) install_actionlint ;;
+        # The schemas of Kubernetes' objects are a Python package.
+        python) install_venv deploy deploy/tests/requirements.txt ;;
+        peers) install_peers ;;
+        managed) unpack beanstalkd beanstalkd; unpack nginx nginx-light; install_nats ;;
+    esac
+}
+
+# conda_install PREFIX PACKAGE fails if micromamba is missing.
+conda_install() {
+    has micromamba || return 1
+    say "install: micromamba create $2"
+    micromamba create --yes --quiet --root-prefix "$BUILD_CACHE/micromamba" --prefix "$1" \
+        --override-channels --channel conda-forge "$2" >&2
 }
 
 # True if cargo is there and new enough.
@@ -74,8 +136,6 @@ rust_is_new_enough() {
 # stay unchanged. RUSTUP_UPDATE_ROOT and RUSTUP_DIST_SERVER select a mirror, as they do for rustup.
 install_rust() {
     rust_is_new_enough && return 0
-    # shellcheck disable=SC2046
-    apt_install $(missing_tools curl=curl) $([ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates)
     place=$BUILD_CACHE/rust
     host=$(uname -m)-unknown-linux-gnu
     url=${RUSTUP_UPDATE_ROOT:-https://static.rust-lang.org/rustup}/dist/$host/rustup-init
@@ -100,68 +160,20 @@ install_rust() {
     rust_is_new_enough || die "the toolchain in $place does not run; $advice"
 }
 
-install_build() {
-    # shellcheck disable=SC2046 # here and below on purpose: one package a word
-    apt_install $(missing_tools cc=gcc g++=g++ make=make git=git ar=binutils nc=netcat-openbsd) \
-        $(installed libclang-dev || has clang || echo libclang-dev) \
-        $([ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates)
-    install_rust
-}
-
 # Debian has no cargo-nextest. conda-forge has a binary; without micromamba it is compiled.
 install_nextest() {
     version=0.9.132
     place=$BUILD_CACHE/nextest
     cargo-nextest --version 2>/dev/null | grep -qwF "cargo-nextest $version" && return 0
     rm -rf "$place"
-    if has micromamba; then
-        say "install: micromamba create cargo-nextest $version"
-        micromamba create --yes --quiet --prefix "$place" --channel conda-forge "cargo-nextest=$version" >&2 && return 0
-    fi
+    conda_install "$place" "cargo-nextest=$version" && return 0
     say "install: cargo install cargo-nextest $version"
     # The runner mostly waits, and an unoptimized build compiles much faster.
     env -u CARGO_TARGET_DIR cargo install --locked --debug --root "$place" "cargo-nextest@$version" >&2 ||
         die "cannot install cargo-nextest $version"
 }
 
-install_test() {
-    # shellcheck disable=SC2046
-    apt_install $(missing_tools \
-        beanstalkd=beanstalkd haproxy=haproxy ip=iproute2 iptables=iptables faketime=faketime \
-        mkfs.ext4=e2fsprogs curl=curl jq=jq)
-    has beanstalkd && has haproxy
-}
-
-install_nginx() {
-    has nginx || [ -x /usr/sbin/nginx ] || without_services apt_install nginx-light
-}
-
-install_clients() {
-    # shellcheck disable=SC2046
-    apt_install $(missing_tools python3=python3 php=php-cli ruby=ruby node=nodejs npm=npm go=golang-go javac=default-jdk-headless mvn=maven) \
-        $(python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv) \
-        $(for p in php-pda-pheanstalk ruby-beaneater; do installed "$p" || echo "$p"; done) \
-        $(installed php-laravel-framework || ! knows_package php-laravel-framework || echo php-laravel-framework)
-    install_nginx
-    sh tests/clients/build.sh
-    # Ubuntu's package is a mere signpost, so another browser is as good (CHROMIUM says where it is).
-    # shellcheck disable=SC2046
-    [ -n "${CHROMIUM:-}" ] || has google-chrome || apt_install $(missing_tools chromium=chromium)
-    install_dashboard
-    install_sqs
-}
-
-install_sqs() {
-    PATH=$PATH:/usr/sbin
-    # shellcheck disable=SC2046
-    apt_install $(missing_tools ip=iproute2 unshare=util-linux)
-    has haproxy || without_services apt_install haproxy
-    install_venv sqs tests/sqs/requirements.txt
-}
-
 install_dashboard() {
-    # shellcheck disable=SC2046
-    apt_install $(missing_tools node=nodejs npm=npm)
     wanted=tests/dashboard/package.json
     place=$BUILD_CACHE/dashboard
     cmp -s $wanted "$place/installed.json" && return 0
@@ -172,30 +184,15 @@ install_dashboard() {
     cp $wanted "$place/installed.json"
 }
 
-# The packages would start their services, which nobody asked for: Debian's way to forbid it, for a moment.
-without_services() {
-    forbid=/usr/sbin/policy-rc.d
-    if [ "$(id -u)" = 0 ] && [ ! -e $forbid ]; then
-        trap 'rm -f $forbid' EXIT INT TERM
-        printf '#!/bin/sh\nexit 101\n' >$forbid
-        chmod 755 $forbid
-        "$@" && done=0 || done=$?
-        rm -f $forbid
-        trap - EXIT INT TERM
-        return $done
-    fi
-    "$@"
-}
+has_helm() { has helm || [ -x "$BUILD_CACHE/deploy/bin/helm" ]; }
 
 # Debian has no Helm. conda-forge's is quick to get; who has no micromamba compiles that of its makers.
 install_helm() {
     version=4.2.0
-    has helm || [ -x "$BUILD_CACHE/deploy/bin/helm" ] && return 0
-    if has micromamba; then
-        say "install: micromamba create kubernetes-helm $version"
-        micromamba create --yes --quiet --prefix "$BUILD_CACHE/deploy/helm" --channel conda-forge "kubernetes-helm=$version" >&2 &&
-            ln -s ../helm/bin/helm "$BUILD_CACHE/deploy/bin/helm" && return 0
-    fi
+    has_helm && return 0
+    mkdir -p "$BUILD_CACHE/deploy/bin"
+    conda_install "$BUILD_CACHE/deploy/helm" "kubernetes-helm=$version" &&
+        ln -s ../helm/bin/helm "$BUILD_CACHE/deploy/bin/helm" && return 0
     has go || apt_install golang-go ca-certificates
     say "install: go install helm $version"
     { go=$(go_of_modules) && GOTOOLCHAIN=auto GOBIN=$BUILD_CACHE/deploy/bin "$go" install "helm.sh/helm/v4/cmd/helm@v$version" >&2; } ||
@@ -206,8 +203,6 @@ install_helm() {
 install_venv() {
     place=$BUILD_CACHE/$1
     cmp -s "$2" "$place/requirements.txt" && "$place/bin/python" -c '' 2>/dev/null && return 0
-    # shellcheck disable=SC2046
-    apt_install $(missing_tools python3=python3) $(python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv)
     say "install: pip install --requirement $2"
     rm -rf "$place"
     python3 -m venv "$place" && "$place/bin/pip" install --quiet --disable-pip-version-check --requirement "$2" >&2 ||
@@ -215,61 +210,25 @@ install_venv() {
     cp "$2" "$place/requirements.txt"
 }
 
-# The schemas of Kubernetes' objects are a Python package.
-install_python() {
-    install_venv deploy deploy/tests/requirements.txt
-}
-
-install_deploy() {
-    # shellcheck disable=SC2046
-    without_services apt_install $(missing_tools promtool=prometheus haproxy=haproxy dpkg-shlibdeps=dpkg-dev \
-        curl=curl ip=iproute2 nc=netcat-openbsd)
-    install_python
-    install_helm
-}
-
-install_memory() {
-    # shellcheck disable=SC2046
-    apt_install $(missing_tools python3=python3 ip=iproute2 unshare=util-linux)
-}
-
-install_package() {
-    install_build
-    # shellcheck disable=SC2046
-    apt_install $(missing_tools dpkg-shlibdeps=dpkg-dev)
-    mkdir -p "$BUILD_CACHE/deploy/bin"
-    install_helm
-}
-
 # Debian has no actionlint. conda-forge has a binary; without micromamba it is compiled.
-install_scripts() {
-    # shellcheck disable=SC2046
-    apt_install $(missing_tools shellcheck=shellcheck)
+install_actionlint() {
     version=1.7.12
     place=$BUILD_CACHE/actionlint
     has actionlint && return 0
-    if has micromamba; then
-        say "install: micromamba create actionlint $version"
-        micromamba create --yes --quiet --prefix "$place" --channel conda-forge "actionlint=$version" >&2 && return 0
-    fi
+    conda_install "$place" "actionlint=$version" && return 0
     has go || apt_install golang-go ca-certificates
     say "install: go install actionlint $version"
     { go=$(go_of_modules) && GOTOOLCHAIN=auto GOBIN=$place/bin "$go" install "github.com/rhysd/actionlint/cmd/actionlint@v$version" >&2; } ||
         die "cannot install actionlint $version"
 }
 
-# One by one, and none is a must: the benchmark names in one line what it does not find.
+# None is required: the benchmark names in one line what it does not find.
 install_peers() {
-    for pair in beanstalkd=beanstalkd strace=strace redis-server=redis-server etcd=etcd-server rabbitmq-server=rabbitmq-server; do
-        has "${pair%%=*}" || [ -x "/usr/sbin/${pair%%=*}" ] ||
-            (without_services apt_install "${pair#*=}") || say "install: going on without ${pair#*=}"
+    for pair in beanstalkd=beanstalkd strace=strace redis-server=redis-server etcd=etcd-server; do
+        unpack "${pair%%=*}" "${pair#*=}" || say "install: continuing without ${pair#*=}"
     done
-    install_nats
-}
-
-install_managed() {
-    has beanstalkd || without_services apt_install beanstalkd
-    install_nginx
+    # RabbitMQ and Erlang work only at their installed paths.
+    has rabbitmq-server || (apt_install rabbitmq-server) || say "install: continuing without rabbitmq-server"
     install_nats
 }
 
@@ -301,20 +260,11 @@ go_of_modules() {
     echo "$dir/bin/go"
 }
 
-case $group in
-    rust) install_rust ;;
-    build) install_build ;;
-    test) install_build; install_test ;;
-    clients) install_build; install_test; install_clients ;;
-    sqs) install_sqs ;;
-    nextest) install_build; install_nextest ;;
-    dashboard) install_dashboard ;;
-    deploy) install_deploy ;;
-    package) install_package ;;
-    scripts) install_scripts ;;
-    python) install_python ;;
-    memory) install_memory ;;
-    peers) install_peers ;;
-    managed) install_managed ;;
-    *) die "unknown group '$group': rust, build, test, clients, sqs, nextest, dashboard, deploy, package, scripts, python, memory, peers or managed" ;;
-esac
+[ $# -gt 0 ] || set -- build
+groups=$(for group; do expand "$group"; done)
+groups=$(printf '%s\n' "$groups" | awk '!seen[$0]++')
+# shellcheck disable=SC2046 # one package per word
+apt_install $(for group in $groups; do missing_packages "$group"; done | tr ' ' '\n' | sort -u)
+for group in $groups; do
+    install_into_cache "$group"
+done

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Prints where the program of an earlier release is, and builds it at first: tests run it beside today's.
 #
-#   sh tests/scripts/old.sh 500ebc8
+#   sh tests/scripts/old.sh 1a58b01
 #
 # It is a debug build from this repository's history, kept in the cache.
 set -eu
@@ -27,6 +27,7 @@ if [ ! -x "$program" ]; then
     mkdir -p "$source"
     git archive "$commit" | tar -x -C "$source"
     echo "old: the program of $commit is built once" >&2
+    sh tests/scripts/server.sh dev >/dev/null
     # In a build folder of its own, for cargo can't tell the crates of two checkouts apart there; with copies of the
     # dependencies that are compiled already.
     target=$BUILD_CACHE/old/$commit/target
@@ -40,7 +41,16 @@ if [ ! -x "$program" ]; then
     # Built for a test, of which nothing is needed but its name, dependencies have the features that the tests have
     # compiled them with.
     echo '//! Empty.' >"$source/crates/trellis/tests/options.rs"
-    CARGO_TARGET_DIR=$target sh tests/scripts/cargo.sh test --manifest-path "$source/Cargo.toml" --locked \
+    # With today's profiles, which end the manifest, the copied dependencies are up to date.
+    sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
+    sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
+    # Releases up to 0.2.0 do not find the cached RocksDB by themselves.
+    version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"$/\1/p;}' "$source/Cargo.lock")
+    export ROCKSDB_COMPILE=1
+    for library in "$BUILD_CACHE/rocksdb/$version"/*/librocksdb.*; do
+        [ ! -e "$library" ] || export ROCKSDB_COMPILE=0 ROCKSDB_LIB_DIR="${library%/*}"
+    done
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_TARGET_DIR=$target sh tests/scripts/cargo.sh test --manifest-path "$source/Cargo.toml" --locked \
         --workspace --no-run --test options >&2
     # Whoever sees the file sees all of it.
     strip -o "$program.$$" "$target/debug/trellis"

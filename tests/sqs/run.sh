@@ -17,7 +17,6 @@ if [ -z "${SQS_CHECK_ISOLATED:-}" ]; then
     [ "$(id -u)" = 0 ] && user= || user=--map-root-user
     SQS_CHECK_ISOLATED=1 exec unshare --net $user sh tests/sqs/run.sh "$binary" "$@"
 fi
-PATH=$PATH:/usr/sbin
 ip link set lo up
 
 for variable in $(env | sed -nE 's/^((AWS|BOTO|CELERY|TRELLIS)_[A-Za-z0-9_]*|[A-Za-z]*_(proxy|PROXY))=.*/\1/p'); do

@@ -14,7 +14,7 @@ pub use client::Client;
 pub use load::{Ledger, Load};
 pub use network::Network;
 pub use nodes::Nodes;
-pub use releases::{program_of, unpack};
+pub use releases::Release;
 pub use roles::{Roles, stats, wait_for};
 pub use small::SmallMachines;
 pub use trellis_testkit::admin::{get, status};

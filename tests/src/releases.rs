@@ -5,32 +5,61 @@ use std::{
     process::Command,
 };
 
-/// The program of `commit`, built at first.
-///
-/// # Panics
-///
-/// It cannot be built.
-pub fn program_of(commit: &str) -> PathBuf {
-    let built = Command::new("sh").args(["scripts/old.sh", commit]).output();
-    let built = built.expect("a shell");
-    assert!(
-        built.status.success(),
-        "{}",
-        String::from_utf8_lossy(&built.stderr)
-    );
-    String::from_utf8_lossy(&built.stdout).trim().into()
+/// An earlier release.
+#[derive(Clone, Copy, Debug)]
+pub struct Release {
+    /// Its commit, abbreviated as in `tests/folders` and `tests/tiers.toml`.
+    pub commit: &'static str,
+    /// The highest feature level that it supports.
+    pub level: u32,
 }
 
-/// Extracts the files that a release wrote (`tests/folders`) into a directory.
-///
-/// # Panics
-///
-/// There is no such archive.
-pub fn unpack(commit: &str, directory: &Path) {
-    let archive = format!("folders/{commit}.tar.gz");
-    let unpacked = Command::new("tar")
-        .args(["-x", "-z", "-f", &archive, "-C"])
-        .arg(directory)
-        .status();
-    assert!(unpacked.expect("tar").success());
+impl Release {
+    /// The first release, which has no managed queues.
+    pub const FIRST: Self = Self {
+        commit: "500ebc8",
+        level: 1,
+    };
+    /// Release 0.1.0.
+    pub const V0_1: Self = Self {
+        commit: "1f0abf3",
+        level: 2,
+    };
+    /// Release 0.2.0.
+    pub const V0_2: Self = Self {
+        commit: "1a58b01",
+        level: 3,
+    };
+
+    /// The path of its binary, which is built if the cache lacks it.
+    ///
+    /// # Panics
+    ///
+    /// It cannot be built.
+    pub fn program(self) -> PathBuf {
+        let built = Command::new("sh")
+            .args(["scripts/old.sh", self.commit])
+            .output()
+            .expect("a shell");
+        assert!(
+            built.status.success(),
+            "{}",
+            String::from_utf8_lossy(&built.stderr)
+        );
+        String::from_utf8_lossy(&built.stdout).trim().into()
+    }
+
+    /// Extracts the files that it wrote (`tests/folders`) into a directory.
+    ///
+    /// # Panics
+    ///
+    /// There is no such archive.
+    pub fn unpack(self, directory: &Path) {
+        let archive = format!("folders/{}.tar.gz", self.commit);
+        let unpacked = Command::new("tar")
+            .args(["-x", "-z", "-f", &archive, "-C"])
+            .arg(directory)
+            .status();
+        assert!(unpacked.expect("tar").success());
+    }
 }

@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use fuser::Errno;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 
 /// Longest that anything is made to wait.

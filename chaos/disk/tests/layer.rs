@@ -1,7 +1,6 @@
 //! The layer as a process sees it: through the kernel, with a real mount.
 
 use std::{
-    env,
     fs::{self, File, OpenOptions},
     io::{self, ErrorKind, Read, Write},
     os::unix::fs::FileExt,
@@ -13,28 +12,22 @@ use std::{
 use tempfile::TempDir;
 use trellis_chaos_disk::Plug;
 
-/// A mounted disk, or none where the system has no FUSE.
+/// A mounted disk.
 struct Story {
     plug: Plug,
     _folder: TempDir,
 }
 
 impl Story {
-    fn begins() -> Option<Self> {
-        if !Plug::is_possible() {
-            let why = "mounting needs /dev/fuse and root";
-            assert!(env::var_os("CI").is_none(), "{why}");
-            println!("not told here: {why}");
-            return None;
-        }
+    fn begins() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let program = Path::new(env!("CARGO_BIN_EXE_trellis-chaos-disk"));
         let (mount, objects) = (folder.path().join("mount"), folder.path().join("objects"));
         let plug = Plug::mount(program, &mount, &objects, false).expect("it mounts");
-        Some(Self {
+        Self {
             plug,
             _folder: folder,
-        })
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -60,7 +53,7 @@ impl Story {
 
 #[test]
 fn what_was_synced_survives_a_power_cut_and_what_was_not_is_gone() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     let mut file = story.kept("file", "synced");
     file.write_all(b" and not").expect("it is written");
     fs::write(story.path("other"), "never synced").expect("it is written");
@@ -79,7 +72,7 @@ fn what_was_synced_survives_a_power_cut_and_what_was_not_is_gone() {
 
 #[test]
 fn a_rename_needs_a_sync_of_its_folder_where_names_are_strict() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     story.tell("names strict");
     let folder = File::open(story.plug.path()).expect("the root");
     story.kept("CURRENT", "old");
@@ -99,7 +92,7 @@ fn a_rename_needs_a_sync_of_its_folder_where_names_are_strict() {
 
 #[test]
 fn a_sync_fails_once_and_then_claims_to_succeed() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     story.tell("on sync fail EIO path=log* times=1");
     let mut other = File::create(story.path("other")).expect("it is made");
     other.write_all(b"x").expect("it is written");
@@ -114,7 +107,7 @@ fn a_sync_fails_once_and_then_claims_to_succeed() {
 
 #[test]
 fn a_sync_that_lies_is_found_out_by_a_power_cut() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     story.kept("file", "true");
     story.tell("on sync lie");
     let file = OpenOptions::new().write(true).open(story.path("file"));
@@ -128,7 +121,7 @@ fn a_sync_that_lies_is_found_out_by_a_power_cut() {
 
 #[test]
 fn a_sync_hangs_until_it_is_let_go_and_nobody_else_waits() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     let file = story.kept("file", "x");
     let rule = story.tell("on sync hang 60")["rule"].clone();
     let begin = Instant::now();
@@ -149,7 +142,7 @@ fn a_sync_hangs_until_it_is_let_go_and_nobody_else_waits() {
 
 #[test]
 fn a_slow_disk_takes_so_many_times_as_long() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     let file = story.kept("file", "x");
     story.tell("on sync slow 100");
     let begin = Instant::now();
@@ -163,7 +156,7 @@ fn a_slow_disk_takes_so_many_times_as_long() {
 
 #[test]
 fn there_is_no_room_for_some_and_then_for_nobody() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     let full =
         |result: io::Result<()>| result.expect_err("no room").kind() == ErrorKind::StorageFull;
     fs::create_dir(story.path("log")).expect("a folder");
@@ -185,7 +178,7 @@ fn there_is_no_room_for_some_and_then_for_nobody() {
 
 #[test]
 fn writes_are_lost_land_elsewhere_and_end_early() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     let file = story.kept("file", &"a".repeat(8_192));
     story.tell("on write lose times=1");
     file.write_all_at(b"b", 0).expect("so it says");
@@ -202,7 +195,7 @@ fn writes_are_lost_land_elsewhere_and_end_early() {
 
 #[test]
 fn a_read_fails_where_it_was_told_to() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     story.kept("bad", "x");
     story.kept("good", "y");
     story.tell("on read fail EIO path=bad");
@@ -215,7 +208,7 @@ fn a_read_fails_where_it_was_told_to() {
 
 #[test]
 fn what_databases_ask_of_a_file_system_works() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     fs::create_dir_all(story.path("a/b")).expect("folders");
     let file = story.kept("a/b/1", "text");
     fs::hard_link(story.path("a/b/1"), story.path("a/2")).expect("a link");
@@ -248,7 +241,7 @@ fn what_databases_ask_of_a_file_system_works() {
 
 #[test]
 fn an_order_that_makes_no_sense_is_refused_in_words() {
-    let Some(story) = Story::begins() else { return };
+    let story = Story::begins();
     let refused = story.plug.tell("on sync explode").expect_err("no effect");
     assert!(refused.to_string().contains("\"explode\""), "{refused}");
     let refused = story.plug.tell("open sesame").expect_err("no order");

@@ -1,22 +1,14 @@
 //! Two short stories for every commit; `make disks` tells all of them, at length.
 
 use std::{
-    env,
     path::Path,
     process::{Command, Stdio},
 };
 
-use trellis_chaos_disk::Plug;
 use trellis_testkit::process::trellis_binary;
 
 /// Tells a story; its own words are shown if it falls short.
 fn holds(story: &str, rounds: u32) {
-    if !Plug::is_possible() {
-        let why = "mounting needs /dev/fuse and root";
-        assert!(env::var_os("CI").is_none(), "{why}");
-        println!("not told here: {why}");
-        return;
-    }
     let program = Path::new(env!("CARGO_BIN_EXE_trellis-chaos-disk"));
     let told = Command::new(program)
         .args(["story", story, "--rounds", &rounds.to_string()])

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use trellis_checker::{
     history::{Errands, Group},
     workload::scenario::QUEUE_PREFIX,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use trellis_checker::history::NodeEvent;
 use trellis_store::tamper::tear_the_log;
 

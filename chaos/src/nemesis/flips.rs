@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{Broken, Nemesis, files::files};
 use crate::arena::{Arena, READY_MAX, name, wait};

@@ -1,7 +1,7 @@
 use std::{thread, time::Duration};
 
 use anyhow::Result;
-use rand::{Rng, rngs::StdRng, seq::SliceRandom};
+use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 use super::{Broken, Incident, Nemesis};
 use crate::arena::{Arena, name};

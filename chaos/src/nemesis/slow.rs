@@ -4,7 +4,7 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 
 use super::{Broken, Incident, Nemesis};
 use crate::arena::{Arena, Manner};

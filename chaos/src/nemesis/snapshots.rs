@@ -1,7 +1,7 @@
 use std::{thread, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use trellis_testkit::admin::ask;
 
 use super::{Broken, Incident, Nemesis};

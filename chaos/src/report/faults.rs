@@ -82,7 +82,7 @@ pub(super) const FAULTS: &[Entry] = &[
     tried(41, "a removed node comes back", &["a_removed_node_is_told_so_and_stops"]),
     tried(42, "a wiped node comes back", &["an_empty_disk_comes_back_under_a_new_id_in_place_of_the_dead_one"]),
     tried(43, "rolling restart", &["a_cluster_survives_the_restart_of_any_and_of_all"]),
-    tried(44, "rolling upgrade and mixed versions", &["mixed_versions_agree_roll_back_and_finish_the_upgrade_under_managed_load", "an_upgraded_cluster_waits_until_the_upgrade_is_said_to_be_finished", "the_level_is_raised_when_it_is_due_all_understand_it_and_nobody_is_on_its_way", "apply_stands_still_before_a_level_that_it_does_not_know", "the_feature_level_is_never_lowered"]),
+    tried(44, "rolling upgrade and mixed versions", &["release_1a58b01_agrees_rolls_back_and_finishes_the_upgrade_under_managed_load", "an_upgraded_cluster_waits_until_the_upgrade_is_said_to_be_finished", "the_level_is_raised_when_it_is_due_all_understand_it_and_nobody_is_on_its_way", "apply_stands_still_before_a_level_that_it_does_not_know", "the_feature_level_is_never_lowered"]),
     tried(45, "snapshot install under load, purge racing with it", &["a_node_that_was_away_too_long_gets_a_snapshot_and_keeps_it", "a_snapshot_made_under_load_lets_the_log_be_purged_up_to_it"]),
     tried(46, "empty or wrong peers at a restart", &["an_empty_node_never_initialises_beside_a_cluster_that_exists", "configurations_that_differ_form_nothing"]),
     tried(47, "backup restored into a new cluster", &["a_cluster_that_is_saved_under_load_is_restored_whole_and_its_nodes_come_by_themselves", "one_survivor_goes_on_with_all_that_it_has_and_the_old_ones_stop", "a_folder_of_another_cluster_is_refused_with_both_ids"]),

@@ -5,7 +5,7 @@ use crate::{Command, managed::DocumentKind};
 /// release is of this one. Below it everything gives the outcomes, rows and digests of the level that
 /// the machine is at ([`Machine::feature_level`](crate::Machine::feature_level)); 0 is a cluster that is
 /// being formed, and works as 1.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 
 /// The level from which managed queues follow the rules of docs/adr/0015 and 0016: cluster faults cost no
 /// attempt, ordered keys go by arrival, and the cluster finishes the deletion of a queue by itself.

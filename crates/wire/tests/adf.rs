@@ -6,7 +6,7 @@ mod adf;
 mod any_frame;
 
 use adf::{ACTIONS, Form, Reply};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_wire::adf::{Done, Encoding, Misread, Unsayable};
 
 const FORMS: [(Encoding, Form); 2] = [

@@ -2,7 +2,7 @@
 //! never read as something else; and no bytes make the decoder panic.
 
 use bytes::{Bytes, BytesMut};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_types::{JobId, Priority, TubeName};
 use trellis_wire::binlog::{
     Decoder, End, Fault, Header, Record, State, encode_job, encode_version,

@@ -4,7 +4,7 @@
 
 mod property;
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use property::{replies_of, steps_of};
 

@@ -8,7 +8,7 @@ use trellis_tests::{
     wait_for,
 };
 
-use super::{Shell, binary};
+use super::{Release, Shell, binary};
 
 /// The flag that each body needs, the body, and its base64.
 const BODIES: [(&str, &[u8], &str); 5] = [
@@ -126,7 +126,15 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
 }
 
 #[test]
-fn send_and_worker_run_against_the_previous_release() {
+fn release_1a58b01_serves_send_and_worker() {
+    let shell = Shell::of(&Release::V0_2.program(), 1);
+    shell.ok("queues create q");
+    shell.run("queues send q", "1\n").has(0, "sent");
+    assert_eq!(work(&shell, 1), b"1\n|");
+}
+
+#[test]
+fn release_1f0abf3_serves_send_and_worker() {
     let shell = Shell::old();
     shell.ok("queues create q");
     shell

@@ -12,52 +12,59 @@ use super::{Outcome, Shell, binary, numbers, proxy::Fault};
 
 #[test]
 fn a_retention_that_discards_messages_counts_them_and_asks_on_a_terminal() {
-    for shell in [Shell::new(), Shell::old()] {
-        shell.ok("queues create q");
-        shell
-            .run("queues send q --lines", numbers(50))
-            .has(0, "sent: 50");
-        assert_eq!(shell.ok("queues set q --retention 1d").err, "");
-        shell
-            .ok("queues set q --retention 59 --dry-run")
-            .has(0, "50 messages within a minute");
-        wait_for("old messages", || {
-            let seen = shell
-                .ok("queues set q --retention 1 --dry-run --json")
-                .json();
-            (seen["discards"] == 50).then_some(()).ok_or(seen)
-        });
-        let on_terminal = |line: &str, reply: &str| {
-            let line = format!("{} {line}", binary().display());
-            let mut script = shell.command(Path::new("script"), reply.as_bytes());
-            Outcome::of(
-                script
-                    .args(["-qec", &line, "/dev/null"])
-                    .spawn()
-                    .expect("script(1)"),
-            )
-        };
-        fs::write(
-            shell.path("q.toml"),
-            "[[queues.consumers]]\nqueue = 'q'\nretention_s = 1",
-        )
-        .expect("a file");
-        for line in ["queues set q --retention 1", "apply -f q.toml"] {
-            on_terminal(line, "n\n")
-                .has(1, "50 messages")
-                .has(1, "[y/N]");
-            assert_eq!(shell.get("q")["settings"]["retention_s"], 86_400);
-        }
-        on_terminal("queues set q --retention 59", "y\n").has(0, "retention_s 86400 -> 59");
-        shell
-            .ok("apply -f q.toml")
-            .has(0, "50 messages")
-            .has(0, "1 changed");
-    }
+    check_retention_prompt(&Shell::new());
 }
 
 #[test]
-fn refusals_and_dry_runs_are_harmless_on_the_previous_release() {
+fn release_1f0abf3_counts_what_a_retention_discards() {
+    check_retention_prompt(&Shell::old());
+}
+
+fn check_retention_prompt(shell: &Shell) {
+    shell.ok("queues create q");
+    shell
+        .run("queues send q --lines", numbers(50))
+        .has(0, "sent: 50");
+    assert_eq!(shell.ok("queues set q --retention 1d").err, "");
+    shell
+        .ok("queues set q --retention 59 --dry-run")
+        .has(0, "50 messages within a minute");
+    wait_for("old messages", || {
+        let seen = shell
+            .ok("queues set q --retention 1 --dry-run --json")
+            .json();
+        (seen["discards"] == 50).then_some(()).ok_or(seen)
+    });
+    let on_terminal = |line: &str, reply: &str| {
+        let line = format!("{} {line}", binary().display());
+        let mut script = shell.command(Path::new("script"), reply.as_bytes());
+        Outcome::of(
+            script
+                .args(["-qec", &line, "/dev/null"])
+                .spawn()
+                .expect("script(1)"),
+        )
+    };
+    fs::write(
+        shell.path("q.toml"),
+        "[[queues.consumers]]\nqueue = 'q'\nretention_s = 1",
+    )
+    .expect("a file");
+    for line in ["queues set q --retention 1", "apply -f q.toml"] {
+        on_terminal(line, "n\n")
+            .has(1, "50 messages")
+            .has(1, "[y/N]");
+        assert_eq!(shell.get("q")["settings"]["retention_s"], 86_400);
+    }
+    on_terminal("queues set q --retention 59", "y\n").has(0, "retention_s 86400 -> 59");
+    shell
+        .ok("apply -f q.toml")
+        .has(0, "50 messages")
+        .has(0, "1 changed");
+}
+
+#[test]
+fn release_1f0abf3_is_unchanged_by_refusals_and_dry_runs() {
     let shell = Shell::old();
     shell.ok("queues set q --dead-letter-queue dead --create-dead-letter-queue");
     shell.ok("queues send dead 1");
@@ -187,17 +194,24 @@ fn a_webhook_keeps_its_grace_period_and_concurrency_and_a_schedule_shows_its_err
 
 #[test]
 fn deleting_a_large_queue_reports_all_its_messages() {
-    for shell in [Shell::new(), Shell::old()] {
-        shell.ok("queues create q");
-        shell
-            .run("queues send q --lines", numbers(11_000))
-            .has(0, "sent");
-        shell.ok("queues pull q");
-        shell
-            .ok("queues delete q --yes")
-            .has(0, "deleted queue q and 11000 messages");
-        assert_eq!(shell.get("q")["code"], "queue_not_found");
-    }
+    check_large_deletion(&Shell::new());
+}
+
+#[test]
+fn release_1f0abf3_reports_all_messages_of_a_large_deleted_queue() {
+    check_large_deletion(&Shell::old());
+}
+
+fn check_large_deletion(shell: &Shell) {
+    shell.ok("queues create q");
+    shell
+        .run("queues send q --lines", numbers(11_000))
+        .has(0, "sent");
+    shell.ok("queues pull q");
+    shell
+        .ok("queues delete q --yes")
+        .has(0, "deleted queue q and 11000 messages");
+    assert_eq!(shell.get("q")["code"], "queue_not_found");
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn a_purged_queue_keeps_its_settings_and_must_have_room() {
 }
 
 #[test]
-fn a_backup_of_the_previous_release_keeps_ttr_burial_and_a_paused_webhook() {
+fn release_1f0abf3_backup_keeps_ttr_burial_and_a_paused_webhook() {
     let (source, target) = (Shell::old(), Shell::new());
     let receiver = Receiver::start(|_| Reaction::Answer(200, ""));
     source.ok("queues create q --max-retries 0 --exhausted bury");
@@ -185,7 +185,7 @@ fn an_imported_webhook_keeps_its_headers_and_id_prefix() {
 }
 
 #[test]
-fn every_target_that_cannot_hold_a_queue_says_what_is_lost() {
+fn release_1f0abf3_and_other_targets_that_cannot_hold_a_queue_say_what_is_lost() {
     let (source, old) = (ledger(), Shell::old());
     let import = import_line(&source, &old);
     for line in [

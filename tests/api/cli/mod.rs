@@ -23,7 +23,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use trellis_testkit::process::{Cluster, temporary_folder, trellis_binary, without_settings};
 use trellis_tests::{
-    program_of,
+    Release,
     user::{User, user},
 };
 
@@ -83,9 +83,9 @@ impl Shell {
         Self::of(&binary(), 1)
     }
 
-    /// With a node of the previous release.
+    /// With a node of release 0.1.0, which lacks many routes that the CLI uses.
     fn old() -> Self {
-        Self::of(&program_of("1f0abf3"), 1)
+        Self::of(&Release::V0_1.program(), 1)
     }
 
     fn of(server: &Path, groups: u16) -> Self {

@@ -302,7 +302,7 @@ fn a_selection_by_error_does_not_grow_when_more_messages_fail() {
 
 /// A load balancer may send the action to a node that has not been upgraded, and which would ignore the filter.
 #[test]
-fn the_previous_release_refuses_a_selection_by_error() {
+fn release_1f0abf3_refuses_a_selection_by_error() {
     let [new, old] = [Shell::new(), Shell::old()];
     for shell in [&new, &old] {
         shell.ok("queues create q");

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_testkit::process::temporary_folder;
 use trellis_tests::{Client, rounds, stats, wait_for};
 use trellis_types::{JobId, Priority, Seconds};

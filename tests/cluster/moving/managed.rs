@@ -1,12 +1,12 @@
 use trellis_testkit::process::temporary_folder;
-use trellis_tests::unpack;
+use trellis_tests::Release;
 
 use super::{beanstalkd, imported, node};
 
 #[test]
 fn a_target_without_an_api_gets_the_jobs_and_the_loss_is_reported() {
     let directory = temporary_folder().expect("a directory");
-    unpack("1f0abf3", directory.path());
+    Release::V0_1.unpack(directory.path());
     let backup = directory
         .path()
         .join("backup.trellis")

@@ -4,7 +4,6 @@
 use std::{
     path::Path,
     process::{Command, Output},
-    time::Instant,
 };
 
 use trellis_checker::{
@@ -59,22 +58,27 @@ fn one_seed_is_one_history_byte_for_byte() {
     }
 }
 
-/// As many as `SIM_SEEDS` says, 4 by default; `.ci/run` plays 12.
 #[test]
 fn some_seeds_keep_all_promises() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let seeds = std::env::var("SIM_SEEDS").map_or(4, |count| {
-        count.parse::<u64>().expect("SIM_SEEDS is a number")
-    });
-    let begun = Instant::now();
     // The first of them found a leader that proposed ticks as fast as it could when it had lost its
     // majority, and so would stand still in simulated time.
-    let range = format!("1..{seeds}");
+    run_seeds("1..4");
+}
+
+#[test]
+fn more_seeds_keep_all_promises() {
+    // About one seed in three has a batch, so only this test runs enough of them to expect one.
+    assert!(run_seeds("5..12") > 0, "no seed sent webhooks in a batch");
+}
+
+/// Runs a range of seeds, which must pass. Returns the number of webhooks that were sent in batches.
+fn run_seeds(range: &str) -> u64 {
+    let folder = tempfile::tempdir().expect("a folder");
     let results = folder.path().join("results.jsonl");
     let path = results.to_str().expect("a UTF-8 path");
     let output = whole(
         folder.path(),
-        &["--seeds", &range, "--seconds", "25", "--results", path],
+        &["--seeds", range, "--seconds", "25", "--results", path],
     );
     assert!(
         output.status.success(),
@@ -85,12 +89,7 @@ fn some_seeds_keep_all_promises() {
     let batched = results.lines().filter_map(|line| {
         serde_json::from_str::<serde_json::Value>(line).ok()?["batched_webhooks"].as_u64()
     });
-    // About one seed in three has a batch, so only CI runs enough of them to expect one.
-    assert!(
-        seeds < 12 || batched.sum::<u64>() > 0,
-        "no seed sent webhooks in a batch"
-    );
-    println!("{seeds} seeds in {:.0} s", begun.elapsed().as_secs_f64());
+    batched.sum()
 }
 
 #[test]

@@ -35,7 +35,8 @@ install() {
 conda() {
     prefix=$1
     shift
-    micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "$@"
+    micromamba create --yes --quiet --root-prefix "$BUILD_CACHE/micromamba" --prefix "$prefix" \
+        --override-channels --channel conda-forge "$@"
 }
 
 install_awscli() { conda "$cache/awscli" "awscli=$awscli"; }

@@ -6,13 +6,15 @@ mod seeded;
 mod suite;
 mod tidy;
 
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
 
 const USAGE: &str = "usage: cargo xtask <command>
 
   tidy            the conventions: layers, names, banned words, sizes, documents, citations
-  test [ARGS]     all tests and doctests, or those that the nextest arguments ARGS select, with a summary line
+  test [--tier=TIER]… [NAME]… [NEXTEST OPTION]…
+                  the tests of these tiers (tests/tiers.toml; by default all) whose names contain one of the NAMEs
   seeded-bugs [--only BUG,…] [--with INSTRUMENT,…] [--every] [--no-control]
                   plants one classic bug after the other and sees that a suite finds it";
 
@@ -20,7 +22,7 @@ fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
     let done = match args.next().as_deref() {
         Some("tidy") => tidy::run(&root()),
-        Some("test") => suite::run(&root(), args.collect()),
+        Some("test") => suite::run(&root(), &args.collect::<Vec<_>>()),
         Some("seeded-bugs") => seeded::run(&root(), &args.collect::<Vec<_>>()),
         _ => {
             eprintln!("{USAGE}");
@@ -37,10 +39,31 @@ fn main() -> ExitCode {
     }
 }
 
-/// The workspace's folder: two above this crate's, which cargo names to what it runs. Not the one of
-/// the build: checkouts that share a target folder share this binary.
+/// The checkout that contains the current directory. It is not fixed at build time, because checkouts that share a target
+/// directory share this binary.
 fn root() -> PathBuf {
-    let built = || env!("CARGO_MANIFEST_DIR").into();
-    let here = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(built, PathBuf::from);
-    here.ancestors().nth(2).unwrap_or(&here).to_path_buf()
+    let here = std::env::current_dir().unwrap_or_default();
+    let root = here.ancestors().find(|it| it.join("tests/xtask").is_dir());
+    root.unwrap_or(&here).to_path_buf()
+}
+
+fn cargo(root: &Path) -> Command {
+    command(
+        root,
+        std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()),
+    )
+}
+
+/// A command that runs in the checkout, without input.
+fn command(root: &Path, program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(root).stdin(Stdio::null());
+    // `cargo run` sets these for xtask. The build script of `ring` watches them, so passing them on would rebuild
+    // most of the workspace after every direct call of cargo.
+    for (name, _) in std::env::vars_os() {
+        if name == "CARGO_MANIFEST_DIR" || name.as_encoded_bytes().starts_with(b"CARGO_PKG_") {
+            command.env_remove(name);
+        }
+    }
+    command
 }

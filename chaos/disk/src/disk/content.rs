@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 
 use super::Keep;
 

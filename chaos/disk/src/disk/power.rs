@@ -1,5 +1,5 @@
 use fuser::Errno;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 
 use super::{Disk, What};

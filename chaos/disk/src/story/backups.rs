@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Map, Value};
 use trellis_testkit::process::{Launch, NodeProcess, free_base_port, without_settings};
 use trellis_tests::Client;

@@ -3,7 +3,7 @@
 use std::thread;
 
 use anyhow::Result;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use serde_json::json;
 use trellis_checker::history::NodeEvent;
 

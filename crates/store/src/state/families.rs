@@ -114,10 +114,20 @@ pub(super) fn orphan(job: JobId) -> Vec<u8> {
     [ORPHAN, &job.0.to_be_bytes()].concat()
 }
 
+/// The format of RocksDB's table files. Snapshots send these files to other nodes, and a node reports a format that it
+/// cannot read as damage. Changing it therefore needs a feature level, and must not follow from a RocksDB upgrade.
+const TABLE_FORMAT: i32 = 7;
+
+fn table_options() -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_format_version(TABLE_FORMAT);
+    table
+}
+
 pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescriptor> {
     let blocks = Cache::new_lru_cache(options.block_cache_bytes);
     let family = |name: &str| {
-        let mut table = BlockBasedOptions::default();
+        let mut table = table_options();
         table.set_block_cache(&blocks);
         table.set_bloom_filter(10.0, false);
         let mut family = Options::default();
@@ -148,7 +158,7 @@ pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescript
 
 /// History is written once and rarely read. Large blocks and no filters keep its indexes, which stay in memory, small.
 pub(super) fn archive_options(options: &StateOptions) -> Options {
-    let mut table = BlockBasedOptions::default();
+    let mut table = table_options();
     table.disable_cache();
     table.set_block_size(32 * 1024);
     let mut family = Options::default();

@@ -1,6 +1,6 @@
 use openraft::storage::RaftLogReader;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use trellis_consensus::StateStore;
 
 use super::replica::*;

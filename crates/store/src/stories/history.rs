@@ -71,6 +71,30 @@ fn has_family(folder: &Folder) -> bool {
     families.iter().any(|name| name == "archive")
 }
 
+/// Earlier releases must be able to read the table files of a snapshot.
+#[test]
+fn tables_of_jobs_and_history_have_format_7() {
+    let folder = folder();
+    let mut node = keeping(&folder);
+    node.put("waiting");
+    finish(&mut node, "finished");
+    node.settle();
+    node.opened.state.flush();
+    assert!(has_family(&folder));
+    let mut formats = Vec::new();
+    for entry in std::fs::read_dir(folder.path().join("state/1")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "sst") {
+            // A table ends with its format and a magic number of eight bytes.
+            let table = std::fs::read(path).unwrap();
+            let format = table[table.len() - 12..].first_chunk().unwrap();
+            formats.push(u32::from_le_bytes(*format));
+        }
+    }
+    formats.dedup();
+    assert_eq!(formats, [7]);
+}
+
 #[test]
 fn a_body_is_kept_whether_it_was_in_memory_or_on_disk() {
     let folder = folder();

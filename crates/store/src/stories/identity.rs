@@ -63,10 +63,11 @@ fn a_folder_in_use_is_refused_with_who_uses_it() {
 fn a_folder_of_a_newer_format_is_refused_with_what_to_do() {
     let folder = Folder::new();
     folder.open();
-    std::fs::write(folder.path().join("FORMAT"), "trellis 5\n").unwrap();
+    let newer = trellis_queue::FEATURE_LEVEL + 2;
+    std::fs::write(folder.path().join("FORMAT"), format!("trellis {newer}\n")).unwrap();
     let refused = folder.try_open().err().unwrap().to_string();
     assert!(
-        refused.contains("format 5") && refused.contains("use the newer version"),
+        refused.contains(&format!("format {newer}")) && refused.contains("use the newer version"),
         "{refused}"
     );
 }

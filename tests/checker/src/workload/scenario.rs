@@ -3,7 +3,7 @@
 //! Short-lived queues keep the checker strict. An unknown outcome or a purge adds uncertainty to one scenario and not to
 //! the rest of the run.
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
 /// The prefix of all queue names. The number of the owning group and a dot follow it.

@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_types::{GroupId, JobId, Priority, Seconds, TubeName};
 
 use super::{Profile, errand::Errand};

@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     Action, Faults, Rule, Setup, Violation, Word, World,

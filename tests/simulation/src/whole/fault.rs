@@ -1,4 +1,4 @@
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 
 /// What a nemesis does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

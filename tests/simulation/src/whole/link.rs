@@ -1,4 +1,4 @@
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 
 use super::net::Event;
 

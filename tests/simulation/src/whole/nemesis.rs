@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use trellis_checker::history::Stage;
 
 use self::old_disk::put_back;

@@ -1,7 +1,7 @@
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::BoxFuture, stream, stream::BoxStream};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_consensus::{Answered, Member, Transport};
 use trellis_rpc::pb;
 

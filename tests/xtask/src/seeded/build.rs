@@ -3,7 +3,7 @@ use std::{
     fs,
     io::BufReader,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Stdio,
 };
 
 use anyhow::{Context, bail};
@@ -113,12 +113,11 @@ impl Suites {
 
     /// What cargo says of a build with the feature.
     fn cargo(&self, word: &str, package: &str, args: &[&str]) -> anyhow::Result<Vec<Value>> {
-        let mut child = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-            .current_dir(&self.root)
+        let mut child = crate::cargo(&self.root)
             .args([word, "--package", package, "--features", FEATURE])
+            .args(["--package", "trellis-features"])
             .args(["--message-format", "json-render-diagnostics"])
             .args(args)
-            .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
             .context("cargo")?;

@@ -6,6 +6,7 @@
 mod citations;
 mod cycles;
 mod documents;
+mod features;
 mod frontends;
 mod imports;
 mod layers;
@@ -77,6 +78,7 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
         seeded::check,
     ];
     let mut findings: Vec<Finding> = rules.iter().flat_map(|rule| rule(&tree)).collect();
+    findings.extend(features::check(root)?);
     findings.sort();
     for finding in &findings {
         eprintln!("{finding}");

@@ -22,7 +22,18 @@ pub(crate) struct SourceFile {
 impl Tree {
     /// Asks git for the files (those not yet added too) and reads them.
     pub(crate) fn read(root: &Path) -> anyhow::Result<Self> {
-        let listed = Command::new("git")
+        let mut git = Command::new("git");
+        if !root.join(".git").exists() {
+            // In a source archive, an empty repository elsewhere lets Git apply the ignore rules.
+            let empty = std::env::current_exe()?.with_file_name("empty.git");
+            Command::new("git")
+                .args(["init", "--quiet", "--bare"])
+                .arg(&empty)
+                .status()
+                .context("git is needed to list the project's files")?;
+            git.arg("--git-dir").arg(empty).arg("--work-tree=.");
+        }
+        let listed = git
             .current_dir(root)
             .args([
                 "ls-files",

@@ -1,4 +1,4 @@
-use rand::Rng;
+use rand::RngExt;
 
 use trellis_node::membership::Identity as _;
 

@@ -1,4 +1,6 @@
-//! The data directory and the backup of a release with managed queues. `folders/write-managed.sh` describes their contents.
+//! The data directories and backups of the releases with managed queues. `folders/write-managed.sh` describes their contents.
+
+mod level_3;
 
 use std::{
     fs,
@@ -8,11 +10,11 @@ use std::{
 };
 
 use serde_json::{Map, Value, json};
+use trellis_queue::FEATURE_LEVEL;
 use trellis_testkit::process::{trellis_binary, without_settings};
 use trellis_tests::{
-    Nodes,
+    Nodes, Release,
     receiver::{Reaction, Receiver},
-    unpack,
     user::{User, text, user_at},
     wait_for,
 };
@@ -30,19 +32,20 @@ const VOLATILE: [&str; 9] = [
     "examined",
 ];
 
-struct Release {
+/// A current node on the files that a release wrote.
+struct Archive {
     nodes: Nodes,
     directory: PathBuf,
     address: SocketAddr,
     api: User<'static>,
 }
 
-impl Release {
+impl Archive {
     /// The node is not started yet.
-    fn unpack() -> Self {
+    fn unpack(release: Release) -> Self {
         let mut nodes = Nodes::prepare(1, &trellis_binary().expect("the binary was built"));
         let directory = nodes.data_dir(0).parent().expect("a parent").to_owned();
-        unpack("1f0abf3", &directory);
+        release.unpack(&directory);
         let api = SocketAddr::new(nodes.address(0).ip(), nodes.address(0).port() + 3);
         let variables = [
             ("TRELLIS_API_LISTEN", &*api.to_string()),
@@ -92,14 +95,47 @@ impl Release {
         pulled["messages"].as_array().expect("messages").clone()
     }
 
-    /// The API shows what the release itself showed.
-    fn assert_whole(&self) {
-        let expected: Map<String, Value> =
-            serde_json::from_str(&self.file("expected.json")).expect("JSON");
-        assert!(expected.len() > 30);
+    /// Repeats the requests that are recorded in a file, and returns their number.
+    fn assert_responses(&self, file: &str) -> usize {
+        let expected: Map<String, Value> = serde_json::from_str(&self.file(file)).expect("JSON");
         for (path, response) in &expected {
             assert_includes(&self.get(path), response, path);
         }
+        expected.len()
+    }
+
+    /// Finishes the upgrade, and restarts the node after a crash.
+    fn finish_upgrade(&mut self) {
+        let admin = self.nodes.admin_address(0);
+        self.run(&format!("upgrade finish --addr {admin}"));
+        self.assert_whole();
+        self.nodes.kill(0);
+        self.nodes.run_all();
+        assert_eq!(self.nodes.status(0)["feature_level"], FEATURE_LEVEL);
+        self.assert_whole();
+    }
+
+    /// Starts the node from the backup. The deliveries that were in flight must cost no attempt.
+    fn restore(&mut self) {
+        fs::remove_dir_all(self.nodes.data_dir(0)).expect("the directory");
+        self.run("backup verify backup.trellis");
+        let peers = self.nodes.launch(0).peers;
+        self.run(&format!(
+            "restore backup.trellis --name trellis-0 --data-dir node-0 --peer-listen {peers}"
+        ));
+        self.nodes.run_all();
+        self.assert_whole();
+        wait_for("end of both deliveries", || {
+            let queue = self.get("/queues/last");
+            (queue["in_flight"] == 0).then_some(()).ok_or(queue)
+        });
+        let unharmed = json!([{ "body": 14, "failures": 0 }, { "body": 15, "failures": 0 }]);
+        assert_includes(&json!(self.pull("last")), &unharmed, "last");
+    }
+
+    /// The API shows what the release itself showed.
+    fn assert_whole(&self) {
+        assert!(self.assert_responses("expected.json") > 30);
         for paused in ["/queues/plain", "/queues/hook"] {
             assert_ne!(self.get(paused)["pause_left_s"], 0);
         }
@@ -181,68 +217,47 @@ fn assert_includes(found: &Value, expected: &Value, place: &str) {
 
 #[test]
 fn the_data_directory_opens_whole_and_stays_at_its_level_until_the_upgrade_is_finished() {
-    let mut release = Release::unpack();
-    release.nodes.run_all();
-    release.assert_whole();
+    let mut archive = Archive::unpack(Release::V0_1);
+    archive.nodes.run_all();
+    archive.assert_whole();
     for id in [14, 15] {
         assert_eq!(
-            release.get(&format!("/queues/last/messages/{id}"))["body"],
+            archive.get(&format!("/queues/last/messages/{id}"))["body"],
             id
         );
     }
     let import = json!({ "messages": [{ "body_base64": "" }] });
     assert_eq!(
-        release.api.fails("POST", "/queues/idle/import", import).1,
+        archive.api.fails("POST", "/queues/idle/import", import).1,
         "upgrade_unfinished"
     );
-    let said = release.run(&format!(
+    let said = archive.run(&format!(
         "import --backup backup.trellis --tube last --to {}",
-        release.nodes.address(0)
+        archive.nodes.address(0)
     ));
     assert!(
         said.contains("requires feature level 3") && said.contains("lost"),
         "{said}"
     );
-    assert_eq!(release.nodes.status(0)["feature_level"], 2);
+    assert_eq!(archive.nodes.status(0)["feature_level"], 2);
 
-    release.run(&format!(
-        "upgrade finish --addr {}",
-        release.nodes.admin_address(0)
-    ));
-    release.assert_whole();
-    release.nodes.kill(0);
-    release.nodes.run_all();
-    assert_eq!(release.nodes.status(0)["feature_level"], 3);
-    release.assert_whole();
-    release.assert_usable();
+    archive.finish_upgrade();
+    archive.assert_usable();
 }
 
 #[test]
 fn the_backup_is_restored_whole_and_costs_no_attempt() {
-    let mut release = Release::unpack();
-    fs::remove_dir_all(release.nodes.data_dir(0)).expect("the directory");
-    release.run("backup verify backup.trellis");
-    let peers = release.nodes.launch(0).peers;
-    release.run(&format!(
-        "restore backup.trellis --name trellis-0 --data-dir node-0 --peer-listen {peers}"
-    ));
-    release.nodes.run_all();
-    release.assert_whole();
-    wait_for("end of both deliveries", || {
-        let queue = release.get("/queues/last");
-        (queue["in_flight"] == 0).then_some(()).ok_or(queue)
-    });
-    let unharmed = json!([{ "body": 14, "failures": 0 }, { "body": 15, "failures": 0 }]);
-    assert_includes(&json!(release.pull("last")), &unharmed, "last");
-    release.assert_usable();
+    let mut archive = Archive::unpack(Release::V0_1);
+    archive.restore();
+    archive.assert_usable();
 }
 
 /// Below level 3 the node closes a queue while it empties it, so it has to open the queue again.
 #[test]
 fn an_unfinished_deletion_at_level_2_leaves_the_queue_open() {
-    let mut release = Release::unpack();
-    release.nodes.run_all();
-    let ann = release.api;
+    let mut archive = Archive::unpack(Release::V0_1);
+    archive.nodes.run_all();
+    let ann = archive.api;
     ann.does("PUT", "/queues/q", json!({}));
     // Two requests don't get through with it.
     let batch: Vec<_> = (0..100).map(|_| json!({"body": 1})).collect();
@@ -251,7 +266,7 @@ fn an_unfinished_deletion_at_level_2_leaves_the_queue_open() {
     }
     let selected = ann.does("POST", "/queues/q/selections", json!({"all": true}));
     let path = format!("/queues/q?selection={}", text(&selected["selection"]));
-    let mut gone = TcpStream::connect(release.address).expect("it listens");
+    let mut gone = TcpStream::connect(archive.address).expect("it listens");
     let request = format!("DELETE /v1{path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     gone.write_all(request.as_bytes()).expect("it reads");
     let queue = || ann.does("GET", "/queues/q", Value::Null);

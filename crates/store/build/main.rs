@@ -1,0 +1,129 @@
+//! Provides the RocksDB library from the build cache, so that all profiles, target directories and checkouts share one
+//! copy.
+//!
+//! `.cargo/config.toml` sets `ROCKSDB_LIB_DIR`, which turns off the build in `librocksdb-sys` and leaves its
+//! `-lrocksdb`. This script adds the directory in which the linker finds that library. It does nothing if the variable
+//! names a directory that has a library, or is not set: `cargo install --git` does not read the configuration file.
+
+mod conda;
+mod source;
+
+use std::{
+    env,
+    fs::{self, File},
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use anyhow::{Context as _, Result};
+
+fn main() -> Result<()> {
+    for name in ["ROCKSDB_LIB_DIR", "ROCKSDB_COMPILE", "CXX", "CXXFLAGS"] {
+        println!("cargo::rerun-if-env-changed={name}");
+    }
+    if is_provided_elsewhere() {
+        return Ok(());
+    }
+    let library = library()?;
+    let directory = library.parent().context("the library has no directory")?;
+    println!("cargo::rerun-if-changed={}", library.display());
+    println!("cargo::rustc-link-search=native={}", directory.display());
+    Ok(())
+}
+
+/// Mirrors `try_to_find_and_link_lib` in the build script of `librocksdb-sys`.
+fn is_provided_elsewhere() -> bool {
+    let compiles_itself = env::var("ROCKSDB_COMPILE")
+        .is_ok_and(|value| value == "1" || value.eq_ignore_ascii_case("true"));
+    compiles_itself
+        || env::var_os("ROCKSDB_LIB_DIR").is_none_or(|directory| {
+            ["librocksdb.a", "librocksdb.so"]
+                .iter()
+                .any(|name| Path::new(&directory).join(name).exists())
+        })
+}
+
+/// Returns the path of the library, which is downloaded or compiled if the cache lacks it.
+fn library() -> Result<PathBuf> {
+    let sources = source::Sources::locate()?;
+    let cache = build_cache()?.join("rocksdb").join(&sources.version);
+    let compiled = cache.join(sources.build_id()?).join("librocksdb.a");
+
+    // A binary that links the download runs only while the cache exists, so optimized builds never use it.
+    if variable("PROFILE")? == "debug" && variable("HOST")? == variable("TARGET")? {
+        let downloaded = cache.join("conda-forge/librocksdb.so");
+        if downloaded.exists() {
+            return Ok(downloaded);
+        }
+        if !compiled.exists() && conda::is_available() {
+            match create_once(&downloaded, |to| {
+                conda::install(&sources.version, &downloaded, to)
+            }) {
+                Ok(()) => return Ok(downloaded),
+                Err(error) => println!("cargo::warning=compiling RocksDB, because {error:#}"),
+            }
+        }
+    }
+    create_once(&compiled, |to| sources.compile(to))?;
+    Ok(compiled)
+}
+
+/// Creates `library` atomically unless it exists. `write` gets a path in an empty directory that is deleted afterwards.
+fn create_once(library: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    if library.exists() {
+        return Ok(());
+    }
+    let work = library.with_file_name("work");
+    fs::create_dir_all(&work).with_context(|| {
+        format!(
+            "cannot create {}; set BUILD_CACHE to a writable directory",
+            work.display()
+        )
+    })?;
+    let lock = File::create(library.with_file_name("lock"))?;
+    lock.lock()?;
+    if library.exists() {
+        return Ok(());
+    }
+    // An interrupted build may have left files.
+    fs::remove_dir_all(&work)?;
+    fs::create_dir(&work)?;
+    let written = work.join("library");
+    write(&written)?;
+    // Cargo would run this script again for a watched file that is newer than the script's start.
+    File::open(&written)?.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1))?;
+    fs::rename(&written, library)?;
+    Ok(fs::remove_dir_all(&work)?)
+}
+
+/// The same directory as in `tests/scripts/cache.sh`.
+fn build_cache() -> Result<PathBuf> {
+    let path = |name| {
+        env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
+    let cache = path("BUILD_CACHE")
+        .or_else(|| Some(path("XDG_CACHE_HOME")?.join("trellis")))
+        .or_else(|| Some(path("HOME")?.join(".cache/trellis")))
+        .context("neither HOME nor BUILD_CACHE is set")?;
+    // Build scripts run in their crate's directory, two levels below the one that the user means.
+    Ok(Path::new(&variable("CARGO_MANIFEST_DIR")?)
+        .join("../..")
+        .join(cache))
+}
+
+fn variable(name: &str) -> Result<String> {
+    env::var(name).with_context(|| format!("Cargo did not set {name}"))
+}
+
+/// Runs a command. Its output is shown only if the build script fails.
+fn run(command: &mut std::process::Command) -> Result<()> {
+    let program = command.get_program().display().to_string();
+    let status = command
+        .stdout(std::io::stderr())
+        .status()
+        .with_context(|| format!("{program} cannot be started"))?;
+    anyhow::ensure!(status.success(), "{program} failed ({status})");
+    Ok(())
+}

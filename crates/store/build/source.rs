@@ -1,0 +1,172 @@
+//! Compiles the sources that `librocksdb-sys` bundles into a static library.
+//!
+//! Compiling RocksDB file by file spends most of its time on the same headers and templates. A unity build, which
+//! compiles many files as one unit, with a precompiled header takes a fifth of that time.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::{run, variable};
+
+/// Bytes of source per unit. The compiler then needs at most 1.2 GB of memory.
+const UNIT_BYTES_MAX: u64 = 350_000;
+
+/// A unit of this many bytes ends with its directory, because files of one directory share the most templates.
+const UNIT_BYTES_ENOUGH: u64 = 60_000;
+
+/// What the build script of `librocksdb-sys` defines on Linux with the `lz4` feature. Compare them at each upgrade.
+const DEFINES: [&str; 11] = [
+    "HAVE_ALIGNED_NEW",
+    "HAVE_UINT128_EXTENSION",
+    "LZ4",
+    "NDEBUG",
+    "OS_LINUX",
+    "ROCKSDB_AUXV_GETAUXVAL_PRESENT",
+    "ROCKSDB_FALLOCATE_PRESENT",
+    "ROCKSDB_LIB_IO_POSIX",
+    "ROCKSDB_PLATFORM_POSIX",
+    "ROCKSDB_RANGESYNC_PRESENT",
+    "ROCKSDB_SCHED_GETCPU_PRESENT",
+];
+
+/// Includes most of the headers that the units share.
+const COMMON_HEADER: &str = "#include <cstdint>\n#include \"db/db_impl/db_impl.h\"\n";
+
+pub(crate) struct Sources {
+    /// The directory of the `librocksdb-sys` crate.
+    root: PathBuf,
+    /// RocksDB's own version, such as `11.8.1`.
+    pub(crate) version: String,
+}
+
+impl Sources {
+    pub(crate) fn locate() -> Result<Self> {
+        let root = PathBuf::from(variable("DEP_ROCKSDB_CARGO_MANIFEST_DIR")?);
+        let header = fs::read_to_string(root.join("rocksdb/include/rocksdb/version.h"))?;
+        let number = |part: &str| {
+            let prefix = format!("#define ROCKSDB_{part} ");
+            let found = header.lines().find_map(|line| line.strip_prefix(&prefix));
+            found.with_context(|| format!("version.h lacks ROCKSDB_{part}"))
+        };
+        let version = [number("MAJOR")?, number("MINOR")?, number("PATCH")?].join(".");
+        Ok(Self { root, version })
+    }
+
+    /// Names the target and the compiler flags, so that a library built with other `CXXFLAGS` is never reused.
+    pub(crate) fn build_id(&self) -> Result<String> {
+        let flags = format!("{:?}", compiler()?.try_get_compiler()?.args());
+        let checksum = crc32c::crc32c(flags.as_bytes());
+        Ok(format!("{}-{checksum:08x}", variable("TARGET")?))
+    }
+
+    /// Writes the library to `to`, and temporary files beside it.
+    pub(crate) fn compile(&self, to: &Path) -> Result<()> {
+        let work = to.parent().context("the library has no directory")?;
+        let mut build = compiler()?;
+        build
+            .out_dir(work)
+            .include(self.root.join("rocksdb/include"))
+            .include(self.root.join("rocksdb"))
+            .include(self.root.join("rocksdb/third-party/gtest-1.8.1/fused-src"))
+            .include(variable("DEP_LZ4_INCLUDE")?);
+
+        let files = self.files()?;
+        let objects = compile_units(build.clone(), &files, work).or_else(|error| {
+            println!("cargo::warning=compiling RocksDB file by file, because {error:#}");
+            build.flags(["-include", "cstdint"]).files(&files);
+            build.try_compile_intermediates()
+        })?;
+
+        // GNU ld reads LZ4's own archive before RocksDB, and so would not find its symbols.
+        fs::copy(Path::new(&variable("DEP_LZ4_ROOT")?).join("liblz4.a"), to)?;
+        run(build.try_get_archiver()?.arg("qs").arg(to).args(objects))
+    }
+
+    /// The files of the library, sorted by path.
+    fn files(&self) -> Result<Vec<PathBuf>> {
+        let list = fs::read_to_string(self.root.join("rocksdb_lib_sources.txt"))?;
+        let mut names: Vec<String> = list
+            .split_whitespace()
+            .map(|name| match name {
+                // RocksDB generates this file; the crate ships the result.
+                "util/build_version.cc" => "build_version.cc".to_owned(),
+                name => format!("rocksdb/{name}"),
+            })
+            .collect();
+        names.sort();
+        Ok(names.iter().map(|name| self.root.join(name)).collect())
+    }
+}
+
+/// The compiler with flags that do not depend on the Cargo profile.
+fn compiler() -> Result<cc::Build> {
+    ensure!(
+        env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux"),
+        "Trellis builds only for Linux"
+    );
+    let mut build = cc::Build::new();
+    // -O3 takes half as long again and is no faster.
+    build
+        .cpp(true)
+        .std("c++20")
+        .opt_level(2)
+        .debug(false)
+        .warnings(false)
+        .flag("-w")
+        .cargo_metadata(false);
+    for name in DEFINES {
+        build.define(name, None);
+    }
+    // RocksDB chooses hardware CRC-32C at compile time.
+    match variable("CARGO_CFG_TARGET_ARCH")?.as_str() {
+        "x86_64" => build.flags(["-msse4.2", "-mpclmul"]),
+        "aarch64" => build.flag("-march=armv8-a+crc+crypto"),
+        _ => &mut build,
+    };
+    Ok(build)
+}
+
+/// Compiles the files as a unity build, in parallel under Cargo's job server, and returns the object files.
+fn compile_units(mut build: cc::Build, files: &[PathBuf], work: &Path) -> Result<Vec<PathBuf>> {
+    let header = work.join("common.h");
+    fs::write(&header, COMMON_HEADER)?;
+    let mut precompile: Command = build.try_get_compiler()?.to_command();
+    run(precompile
+        .args(["-x", "c++-header"])
+        .arg(&header)
+        .arg("-o")
+        .arg(work.join("common.h.gch")))?;
+
+    for (number, unit) in units(files)?.iter().enumerate() {
+        let path = work.join(format!("unit-{number}.cc"));
+        fs::write(&path, unit)?;
+        build.file(path);
+    }
+    build.flag("-include").flag(&header);
+    Ok(build.try_compile_intermediates()?)
+}
+
+/// Groups consecutive files, and returns the text of each unit.
+fn units(files: &[PathBuf]) -> Result<Vec<String>> {
+    let mut units = Vec::new();
+    let (mut unit, mut unit_bytes, mut directory) = (String::new(), 0, None);
+    for file in files {
+        let bytes = fs::metadata(file)?.len();
+        let is_full = unit_bytes + bytes > UNIT_BYTES_MAX
+            || (file.parent() != directory && unit_bytes > UNIT_BYTES_ENOUGH);
+        if is_full && !unit.is_empty() {
+            units.push(std::mem::take(&mut unit));
+            unit_bytes = 0;
+        }
+        unit += &format!("#include \"{}\"\n", file.display());
+        unit_bytes += bytes;
+        directory = file.parent();
+    }
+    units.push(unit);
+    Ok(units)
+}

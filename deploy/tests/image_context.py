@@ -1,0 +1,41 @@
+"""Compiles the server from exactly the files that `docker build` would receive. Needs no Docker engine.
+
+Usage: image_context.py DIRECTORY, which is replaced with a copy of the build context.
+"""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from docker.utils.build import exclude_paths  # type: ignore[import-untyped]
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCKERFILE = "deploy/Dockerfile"
+
+
+def context_files() -> list[str]:
+    lines = (ROOT / f"{DOCKERFILE}.dockerignore").read_text().splitlines()
+    patterns = [line.strip() for line in lines if line.strip() and not line.startswith("#")]
+    return sorted(path for path in exclude_paths(str(ROOT), patterns, dockerfile=DOCKERFILE) if not (ROOT / path).is_dir())
+
+
+def main(directory: Path) -> int:
+    shutil.rmtree(directory, ignore_errors=True)
+    files = context_files()
+    for path in files:
+        (directory / path).parent.mkdir(parents=True, exist_ok=True)
+        # The modification times are kept, so that Cargo checks only what has changed.
+        shutil.copy2(ROOT / path, directory / path, follow_symlinks=False)
+    command = ["sh", "tests/scripts/cargo.sh", "check", "--quiet", "--locked", "--package", "trellis", "--bin", "trellis"]
+    if subprocess.run(command, cwd=directory, check=False).returncode:
+        print(f"error: the server does not compile from the files that {DOCKERFILE}.dockerignore admits", file=sys.stderr)
+        return 1
+    print(f"image: the server compiles from the {len(files)} files of the build context")
+    return 0
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    sys.exit(main(Path(sys.argv[1])))

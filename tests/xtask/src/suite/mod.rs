@@ -1,0 +1,200 @@
+//! `cargo xtask test`: runs tiers of the test suite with cargo-nextest, and ends with one line of totals.
+//!
+//! nextest cannot skip a test at run time, and counts the tests of other tiers as skipped. This command probes what the
+//! tests require, excludes those that cannot run, and reports only them as skipped.
+
+mod report;
+mod tiers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+
+use report::Report;
+use tiers::{TIERS, Test, Tiers};
+
+const TIERS_FILE: &str = "tests/tiers.toml";
+
+/// The slots of `.config/nextest.toml` per core.
+const SLOTS_PER_CORE: usize = 7;
+
+/// Runs the selected tests. Returns false if any failed, or was skipped while `CI` is set.
+pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
+    let mut selected = Vec::new();
+    let mut args = args;
+    while let Some(tier) = args.first().and_then(|arg| arg.strip_prefix("--tier=")) {
+        tiers::check_tier(tier)?;
+        selected.push(tier);
+        args = &args[1..];
+    }
+    let names: Vec<_> = args
+        .iter()
+        .take_while(|arg| !arg.starts_with('-'))
+        .collect();
+
+    let text = std::fs::read_to_string(root.join(TIERS_FILE)).context(TIERS_FILE)?;
+    let tiers = Tiers::parse(&text).context(TIERS_FILE)?;
+    let tests = list(root)?;
+    let groups = tiers.assign(&tests).context(TIERS_FILE)?;
+    let sizes = TIERS.map(|tier| {
+        let members = groups.iter().filter(|group| tiers.tier_of(**group) == tier);
+        format!("{tier} {}", members.count())
+    });
+    println!("{} tests: {}", tests.len(), sizes.join(", "));
+
+    let mut wanted: BTreeMap<Option<usize>, usize> = BTreeMap::new();
+    for (test, group) in tests.iter().zip(groups) {
+        if (selected.is_empty() || selected.contains(&tiers.tier_of(group)))
+            && (names.is_empty() || names.iter().any(|name| test.name.contains(*name)))
+        {
+            *wanted.entry(group).or_default() += 1;
+        }
+    }
+    let skipped = exclude_unmet(root, &tiers, &mut wanted)?;
+
+    let mut report = Report::default();
+    let mut succeeded = true;
+    if !wanted.is_empty() {
+        let filter = tiers.filter(|group| wanted.contains_key(&group));
+        let mut nextest = nextest(root, "run");
+        nextest.args(["--color", "never", "--filterset", &filter]);
+        if std::env::var_os("NEXTEST_TEST_THREADS").is_none() {
+            // Some tests need most of the slots of two cores.
+            let cores = std::thread::available_parallelism()?.get().max(2);
+            nextest.env("NEXTEST_TEST_THREADS", (cores * SLOTS_PER_CORE).to_string());
+        }
+        nextest.args(args);
+        succeeded = follow(nextest, &mut report).context("cargo nextest run")?;
+    }
+    Ok(summarize(&mut report, &skipped) && succeeded)
+}
+
+/// Builds the test binaries and lists their tests.
+fn list(root: &Path) -> Result<Vec<Test>> {
+    let output = nextest(root, "list")
+        .args(["--message-format", "oneline", "--color", "never"])
+        .stderr(Stdio::inherit())
+        .output()
+        .context("cargo nextest list")?;
+    ensure!(output.status.success(), "the tests do not build");
+    let text = String::from_utf8(output.stdout)?;
+    let pairs = text.lines().filter_map(|line| line.split_once(' '));
+    let tests = pairs.map(|(binary, name)| Test {
+        binary: binary.to_owned(),
+        name: name.to_owned(),
+    });
+    Ok(tests.collect())
+}
+
+/// Removes the groups that cannot run from `wanted`, and sets up the others. Returns the number of removed tests by reason.
+fn exclude_unmet<'a>(
+    root: &Path,
+    tiers: &'a Tiers,
+    wanted: &mut BTreeMap<Option<usize>, usize>,
+) -> Result<BTreeMap<&'a str, usize>> {
+    let shell = |script: &str| {
+        let mut shell = crate::command(root, "sh");
+        shell.args(["-c", script]).stdout(Stdio::null());
+        shell
+    };
+    let mut is_met = BTreeMap::new();
+    let mut skipped = BTreeMap::new();
+    let mut setups = BTreeSet::new();
+    wanted.retain(|group, count| {
+        let names = group.iter().flat_map(|at| &tiers.groups[*at].requires);
+        let requirements = names.map(|name| &tiers.requirements[name]);
+        let unmet = requirements.clone().find(|requirement| {
+            !*is_met.entry(&requirement.probe).or_insert_with(|| {
+                let status = shell(&requirement.probe).stderr(Stdio::null()).status();
+                status.is_ok_and(|status| status.success())
+            })
+        });
+        match unmet {
+            Some(requirement) => *skipped.entry(&*requirement.reason).or_default() += *count,
+            None => setups.extend(requirements.filter_map(|it| it.setup.as_deref())),
+        }
+        unmet.is_none()
+    });
+    for setup in setups {
+        ensure!(shell(setup).status()?.success(), "`{setup}` failed");
+    }
+    Ok(skipped)
+}
+
+/// Prints the end of the log, and returns whether it shows a success.
+fn summarize(report: &mut Report, skipped: &BTreeMap<&str, usize>) -> bool {
+    // After a failure, its output is more useful at the end of the log.
+    if report.failed == 0 && report.passed > 20 {
+        println!("The slowest tests:");
+        for (seconds, name) in report.slowest(20) {
+            println!("{seconds:8.1} s  {name}");
+        }
+    }
+    for (reason, count) in skipped {
+        println!("skipped {count}: they {reason}");
+    }
+    let skipped: usize = skipped.values().sum();
+    let skips_fail = skipped > 0 && std::env::var_os("CI").is_some();
+    if skips_fail {
+        println!("error: no test may be skipped while CI is set");
+    }
+    let is_empty = report.passed + report.failed + skipped == 0;
+    if is_empty {
+        println!("error: no test ran");
+    }
+    println!(
+        "{} passed, {} failed, {skipped} skipped",
+        report.passed, report.failed
+    );
+    report.failed == 0 && !skips_fail && !is_empty
+}
+
+fn nextest(root: &Path, subcommand: &str) -> Command {
+    let mut cargo = crate::cargo(root);
+    cargo.args(["nextest", subcommand, "--workspace"]);
+    cargo
+}
+
+/// Runs a command, and copies both of its output streams to standard output and into the report.
+fn follow(mut command: Command, report: &mut Report) -> Result<bool> {
+    let (output, writer) = std::io::pipe()?;
+    let mut child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
+    // The command holds the write end of the pipe, which would prevent the end of file.
+    drop(command);
+    let mut out = std::io::stdout().lock();
+    for line in BufReader::new(output).split(b'\n') {
+        let line = line?;
+        // A test may print any bytes; they are passed on as they are.
+        out.write_all(&line)?;
+        out.write_all(b"\n")?;
+        out.flush()?;
+        report.add_line(&String::from_utf8_lossy(&line));
+    }
+    Ok(child.wait()?.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_with_an_unmet_requirement_is_skipped_with_its_reason() {
+        let tiers = Tiers::parse(
+            r#"
+            requirements.met = { reason = "need nothing", probe = "true" }
+            requirements.unmet = { reason = "need root", probe = "false", setup = "false" }
+            groups = [
+                { tier = "faults", requires = ["met"], tests = [] },
+                { tier = "faults", requires = ["met", "unmet"], tests = [] },
+            ]"#,
+        )
+        .expect("a valid file");
+        let mut wanted = BTreeMap::from([(None, 1), (Some(0), 2), (Some(1), 4)]);
+        let skipped = exclude_unmet(Path::new("."), &tiers, &mut wanted).expect("no setup runs");
+        assert_eq!(wanted, BTreeMap::from([(None, 1), (Some(0), 2)]));
+        assert_eq!(skipped, BTreeMap::from([("need root", 4)]));
+    }
+}
