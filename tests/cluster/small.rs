@@ -1,6 +1,6 @@
 //! Jobs fill small disks and small memories. Needs root.
 
-use std::{env, fs, io};
+use std::{fs, io};
 
 use serde_json::{Value, json};
 use trellis_testkit::process::trellis_binary;

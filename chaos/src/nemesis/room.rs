@@ -37,7 +37,7 @@ pub(super) struct Low {
 impl Nemesis for Low {
     fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
         let members = arena.members();
-        let majority = members.choose_multiple(random, members.len() / 2 + 1);
+        let majority = members.sample(random, members.len() / 2 + 1);
         self.nodes = majority.copied().collect();
         for node in &self.nodes {
             arena.volume(*node)?.fill(LOW_BYTES)?;

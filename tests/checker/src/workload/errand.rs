@@ -27,7 +27,7 @@ enum Role {
     Keeps,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Errand {
     role: Role,
     tubes: Vec<TubeName>,

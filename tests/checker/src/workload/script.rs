@@ -24,7 +24,7 @@ const REMEMBERED: usize = 16;
 const HELD_MAX: usize = 3;
 
 /// One client's part of a workload.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Script {
     random: StdRng,
     profile: Profile,
