@@ -15,6 +15,8 @@ SEED ?= 1
 SECONDS ?= 60
 CRATES ?= service
 TIERS ?= main
+# Only the command line sets this, because other tools use the name in the environment.
+PROFILE =
 
 # $(call server,PROFILE) builds the server, and starts a command in which $$server is its path.
 server = server=$$(sh tests/scripts/server.sh $(1)) || exit; . tests/scripts/cache.sh;
@@ -58,7 +60,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
-                   Spring Cloud AWS and Terraform; 20 minutes, needs micromamba, npm and Maven
+                   Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
   memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
   sim              Simulate whole nodes with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
@@ -185,7 +187,7 @@ api-check:
 	@$(SUITE_SERVER) EXAMPLES=$(or $(EXAMPLES),30) SEED=$(SEED) sh tests/scripts/api.sh "$$server"
 
 sqs-check:
-	@$(INSTALL) build sqs
+	@$(INSTALL) build sqs-tools
 	@$(SUITE_SERVER) SQS_MESSAGES=100000 sh tests/sqs/run.sh "$$server" && sh tests/sqs/tools/run.sh "$$server"
 
 memory-check:

@@ -25,9 +25,10 @@ def main(directory: Path) -> int:
     files = context_files()
     for path in files:
         (directory / path).parent.mkdir(parents=True, exist_ok=True)
-        # The modification times are kept, so that Cargo checks only what has changed.
-        shutil.copy2(ROOT / path, directory / path, follow_symlinks=False)
-    command = ["sh", "tests/scripts/cargo.sh", "check", "--quiet", "--locked", "--package", "trellis", "--bin", "trellis"]
+        # The copies get new modification times. Otherwise Cargo could reuse a result from another checkout.
+        shutil.copy(ROOT / path, directory / path, follow_symlinks=False)
+    # Not cargo.sh, which would add the features of the tests.
+    command = ["cargo", "check", "--quiet", "--locked", "--package", "trellis", "--bin", "trellis"]
     if subprocess.run(command, cwd=directory, check=False).returncode:
         print(f"error: the server does not compile from the files that {DOCKERFILE}.dockerignore admits", file=sys.stderr)
         return 1

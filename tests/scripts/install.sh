@@ -10,6 +10,7 @@
 #   faults     test, and the tools that inject network, clock and disk faults
 #   clients    test, sqs, dashboard, nginx, the client libraries of six languages, and a browser
 #   sqs        HAProxy and the Python packages of tests/sqs
+#   sqs-tools  sqs, npm and Maven, for the further clients of `make sqs-check`; fails without micromamba
 #   dashboard  Node.js and the npm packages that check the dashboard
 #   deploy     python, and the tools that check deploy/: promtool, HAProxy, dpkg-dev and Helm
 #   package    build, dpkg-dev and Helm
@@ -56,6 +57,10 @@ expand() {
         nextest | test | package) expand build ;;
         faults) expand test ;;
         clients) expand test; expand sqs; expand dashboard ;;
+        sqs-tools)
+            has micromamba || die "the AWS CLI and Terraform come from conda-forge: put micromamba on the PATH"
+            expand sqs
+            ;;
         deploy) expand python ;;
         rust | sqs | dashboard | scripts | python | memory | peers | managed) ;;
         *) die "unknown group '$1'; the groups are listed at the top of tests/scripts/install.sh" ;;
@@ -86,6 +91,7 @@ missing_packages() {
             [ -n "${CHROMIUM:-}" ] || has google-chrome || missing_tools chromium=chromium
             ;;
         sqs) missing_python; missing_tools ip=iproute2 unshare=util-linux ;;
+        sqs-tools) missing_tools node=nodejs npm=npm javac=default-jdk-headless mvn=maven ;;
         dashboard) missing_tools node=nodejs npm=npm ;;
         deploy)
             missing_tools dpkg-shlibdeps=dpkg-dev curl=curl ip=iproute2 nc=netcat-openbsd
@@ -265,6 +271,9 @@ groups=$(for group; do expand "$group"; done)
 groups=$(printf '%s\n' "$groups" | awk '!seen[$0]++')
 # shellcheck disable=SC2046 # one package per word
 apt_install $(for group in $groups; do missing_packages "$group"; done | tr ' ' '\n' | sort -u)
+# Other make targets may be installing into the same cache.
+exec 9>"$BUILD_CACHE/install.lock"
+flock 9
 for group in $groups; do
-    install_into_cache "$group"
+    install_into_cache "$group" 9>&-
 done

@@ -73,11 +73,11 @@ fn create_once(library: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Resul
     if library.exists() {
         return Ok(());
     }
-    let work = library.with_file_name("work");
-    fs::create_dir_all(&work).with_context(|| {
+    let directory = library.parent().context("the library has no directory")?;
+    fs::create_dir_all(directory).with_context(|| {
         format!(
             "cannot create {}; set BUILD_CACHE to a writable directory",
-            work.display()
+            directory.display()
         )
     })?;
     let lock = File::create(library.with_file_name("lock"))?;
@@ -85,13 +85,18 @@ fn create_once(library: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Resul
     if library.exists() {
         return Ok(());
     }
+    let work = directory.join("work");
     // An interrupted build may have left files.
-    fs::remove_dir_all(&work)?;
+    if work.exists() {
+        fs::remove_dir_all(&work)?;
+    }
     fs::create_dir(&work)?;
     let written = work.join("library");
     write(&written)?;
     // Cargo would run this script again for a watched file that is newer than the script's start.
-    File::open(&written)?.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1))?;
+    let file = File::open(&written)?;
+    file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1))?;
+    file.sync_all()?;
     fs::rename(&written, library)?;
     Ok(fs::remove_dir_all(&work)?)
 }

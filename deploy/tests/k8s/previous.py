@@ -7,12 +7,14 @@ from pathlib import Path
 from .clients import report_loads, start_loads
 from .release import DEPLOY, Release, image_values, machines, only_on
 
-PREVIOUS_RELEASE = "1f0abf3"
+PREVIOUS_RELEASE = "1a58b01"
+# The last release whose chart lets pods share a machine by default.
+UNSPREAD_RELEASE = "1f0abf3"
 
 
-def install_previous(release: Release, *values: str) -> None:
+def install_previous(release: Release, *values: str, commit: str = PREVIOUS_RELEASE) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        archive = subprocess.check_output(["git", "archive", PREVIOUS_RELEASE, "deploy/chart"], cwd=DEPLOY.parent)
+        archive = subprocess.check_output(["git", "archive", commit, "deploy/chart"], cwd=DEPLOY.parent)
         subprocess.run(["tar", "--extract", f"--directory={directory}"], input=archive, check=True)
         release.install(image_values("OLD_IMAGE"), *values, chart=Path(directory, "deploy/chart/trellis"))
     release.wait_rollout()
@@ -36,7 +38,7 @@ def from_previous_release(release: Release) -> None:
 
 def from_two_machines(release: Release) -> None:
     """A release whose pods share a machine is stopped with the value to set, and upgrades with it."""
-    install_previous(release, only_on(machines()[:2]))
+    install_previous(release, only_on(machines()[:2]), commit=UNSPREAD_RELEASE)
     release.expect_refused_upgrade(image_values(), "spread.machines=ScheduleAnyway")
     release.upgrade(f"{image_values()},spread.machines=ScheduleAnyway")
     release.wait_rollout()

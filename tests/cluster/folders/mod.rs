@@ -19,8 +19,13 @@ use trellis_tests::{
     wait_for,
 };
 
-/// Fields that depend on the time, or on connections.
-const VOLATILE: [&str; 9] = [
+/// Fields that depend on the time, on connections, or on what the running process has measured.
+const VOLATILE: [&str; 14] = [
+    "started_at",
+    "complete_since",
+    "summary",
+    "wait",
+    "run",
     "sent_at",
     "at",
     "ready_in_ms",
@@ -199,10 +204,11 @@ impl Archive {
 fn assert_includes(found: &Value, expected: &Value, place: &str) {
     match (found, expected) {
         (Value::Object(_), Value::Object(fields)) => {
-            for (name, value) in fields
-                .iter()
-                .filter(|(name, _)| !VOLATILE.contains(&name.as_str()))
-            {
+            // The status of a queue follows the age of its backlog.
+            let is_stable = |(name, value): &(&String, &Value)| {
+                !VOLATILE.contains(&name.as_str()) && value.get("needs_attention").is_none()
+            };
+            for (name, value) in fields.iter().filter(is_stable) {
                 assert_includes(&found[name], value, &format!("{place} {name}"));
             }
         }

@@ -12,7 +12,7 @@ use crate::{
 proptest! {
     #[test]
     fn the_machine_does_what_its_naive_twin_does(
-        level in prop_oneof![1 => Just(1), 3 => Just(FEATURE_LEVEL)],
+        level in prop_oneof![2 => 1..FEATURE_LEVEL, 3 => Just(FEATURE_LEVEL)],
         log in random::log(1..80),
     ) {
         let (mut machine, mut naive) = (Machine::new(), Naive::new());

@@ -51,10 +51,10 @@ impl World {
         Ok(true)
     }
 
-    /// Writes an empty cluster at the previous feature level to all disks.
-    pub(super) fn begin_at_previous_level(&self) -> io::Result<()> {
+    /// Writes an empty cluster at an earlier feature level to all disks.
+    pub(super) fn begin_at_level(&self, level: u32) -> io::Result<()> {
         let machine = with_meta(&Machine::new(), |meta| {
-            meta.raise_level(FEATURE_LEVEL - 1);
+            meta.raise_level(level);
             meta.now = Timestamp(WALL_BEGIN_MS.unsigned_abs());
         })?;
         self.install(self.shared.nodes.len(), 1, &machine, &MemoryState::new())

@@ -145,14 +145,17 @@ pub fn play(plan: &Plan, file: &Path) -> Result<Outcome, String> {
             all_faults_known: true,
         }),
     };
-    let upgrades = seed % 5 == 4;
-    let load = Load::new(&header, size, FEATURE_LEVEL - u32::from(upgrades));
+    // Level 1 has no managed queues.
+    let earlier_level = (2..FEATURE_LEVEL)
+        .nth((seed / 5 % u64::from(FEATURE_LEVEL - 2)) as usize)
+        .filter(|_| seed % 5 == 4);
+    let load = Load::new(&header, size, earlier_level.unwrap_or(FEATURE_LEVEL));
     let out = File::create(file).map_err(words)?;
     let net = Net::new(seed);
     let shared = clients_of(size, &net, profile, Box::new(out), header);
     let mut world = World::new(seed, net, shared.clone(), LEASE)?;
-    if upgrades {
-        world.begin_at_previous_level().map_err(words)?;
+    if let Some(level) = earlier_level {
+        world.begin_at_level(level).map_err(words)?;
     }
     let mut nemesis = None;
     let complete = live(plan, &mut world, &load, &mut nemesis);

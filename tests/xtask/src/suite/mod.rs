@@ -30,6 +30,13 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
         selected.push(tier);
         args = &args[1..];
     }
+    // nextest would run the union of such an expression and the tiers' own.
+    ensure!(
+        !args
+            .iter()
+            .any(|arg| arg.starts_with("-E") || arg.starts_with("--filter")),
+        "select tests by name, or pass the expression to `sh tests/scripts/cargo.sh nextest run`"
+    );
     let names: Vec<_> = args
         .iter()
         .take_while(|arg| !arg.starts_with('-'))
