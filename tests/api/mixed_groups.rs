@@ -81,6 +81,10 @@ fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage
         client.check_worker();
         client.check_statistics();
         client.check_schedules();
+        // Release 0.1.0 has no history, and none of the routes that came with it.
+        if routes.contains("GET /queues/{queue}/search") {
+            client.check_history();
+        }
         client.check_tokens();
         client.check_deletion();
         // Last, because release 0.1.0 keeps taking messages briefly after a webhook is removed.
@@ -389,6 +393,36 @@ impl RemoteClient {
         assert_eq!(self.queue_at_owner()["ready"], 1);
         self.call("DELETE /schedules/{schedule}");
         assert_eq!(self.call("GET /schedules")["schedules"], json!([]));
+    }
+
+    fn check_history(&self) {
+        let history = json!({"history_s": 3600});
+        let preview = self.send("POST /queues/{queue}/preview", json!({"settings": history}));
+        assert_eq!(preview["discards"], 0, "{preview}");
+        self.send("PATCH /queues/{queue}", history);
+        let imported = json!({"messages": [{"body_base64": "NA=="}]});
+        self.send("POST /queues/{queue}/import", imported);
+
+        // The other message comes from the schedule.
+        let pull = json!({"max": 2, "timeout_s": 3600});
+        let pulled = self.send("POST /queues/{queue}/pull", pull);
+        let [first, second] = [0, 1].map(|index| &pulled["messages"][index]);
+        let workers = self.call_with_id("GET /workers?queue={id}", &self.name, Value::Null);
+        let id = text(&first["id"]);
+        assert_lists(&workers["workers"][0]["messages"], "id", &id);
+
+        let rejection = json!({"lease_id": second["lease_id"], "error": "no stock"});
+        let outcomes = json!({"ack": [first["lease_id"]], "dead": [rejection]});
+        self.send("POST /queues/{queue}/settle", outcomes);
+        let causes = self.call("GET /queues/{queue}/causes");
+        assert_lists(&causes["causes"], "example_error", "no stock");
+        let found = self.call("GET /queues/{queue}/search");
+        assert_lists(&found["messages"], "id", &id);
+        let timeline = self.call_with_id("GET /messages/{id}", &id, Value::Null);
+        assert_eq!(timeline["exits"][0]["queue"], self.name, "{timeline}");
+        let resend = "POST /queues/{queue}/messages/{id}/resend";
+        self.call_with_id(resend, &id, Value::Null);
+        assert_eq!(self.queue_at_owner()["ready"], 1);
     }
 
     fn check_tokens(&self) {

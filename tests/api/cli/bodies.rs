@@ -129,7 +129,7 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
 fn release_1a58b01_serves_send_and_worker() {
     let shell = Shell::of(&Release::V0_2.program(), 1);
     shell.ok("queues create q");
-    shell.run("queues send q", "1\n").has(0, "sent");
+    shell.run("queues send q", "1\n").has(0, "msg_1");
     assert_eq!(work(&shell, 1), b"1\n|");
 }
 
