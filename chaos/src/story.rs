@@ -83,6 +83,7 @@ const FIXED: &[(&str, &str)] = &[
     ),
     ("flips", "flip-log flip-state flip-snapshot"),
     ("folders", "torn-tail stale-disk folder-deleted"),
+    ("recovery", "recover kill-leader"),
     ("members", "member-add member-remove member-returns"),
     ("restarts*", "terminate-leader drain rolling-restart moved"),
     (

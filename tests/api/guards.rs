@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 use trellis_testkit::process::{Cluster, trellis_binary};
 use trellis_tests::{
-    user::{User, text, user},
+    user::{User, text, user, user_at},
     wait_for,
 };
 use tungstenite::{ClientRequestBuilder, WebSocket};
@@ -131,6 +131,33 @@ fn revoking_a_token_ends_its_waiting_pulls_and_sockets_in_any_group() {
         "{log}"
     );
     assert!(!log.contains("trl_"), "{log}");
+}
+
+#[test]
+fn a_settlement_whose_token_cannot_be_checked_costs_no_attempt() {
+    let cluster = start(2);
+    let rule = json!({"pattern": "far", "groups": [1]});
+    user_at(cluster.admin_address(0)).does("POST", "/routing", rule);
+    let (_, bearer) = token(user(&cluster, 0), "consume:far");
+    let client = user(&cluster, 1);
+    client.does("PUT", "/queues/far", json!({"max_retries": 0}));
+    cluster.freeze(0).expect("it runs");
+    let pull = || {
+        let request = json!({"timeout_s": 1, "wait_s": 2});
+        client.does("POST", "/queues/far/pull", request)["messages"][0].clone()
+    };
+
+    // The beginning of the outage is a fault. The first timeout after it drops the message.
+    client.does("POST", "/queues/far/messages", json!({"body": 1}));
+    wait_for("timeout that counts", || pull().as_null().ok_or("excused"));
+
+    client.does("POST", "/queues/far/messages", json!({"body": 2}));
+    let pulled = client.does("POST", "/queues/far/pull", json!({"timeout_s": 6}));
+    let ack = json!({"ack": [pulled["messages"][0]["lease_id"]]});
+    assert_eq!(post(client, &bearer, "/queues/far/settle", &ack).0, 503);
+    wait_for("second delivery", || {
+        (pull()["body"] == 2).then_some(()).ok_or("none")
+    });
 }
 
 #[test]

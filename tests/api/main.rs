@@ -14,6 +14,7 @@ mod mixed_groups;
 mod overload;
 mod retries;
 mod routes;
+mod slow_streams;
 mod sqs;
 mod webhooks;
 mod work;

@@ -321,8 +321,9 @@ fn one_survivor_goes_on_with_all_that_it_has_and_the_old_ones_stop() {
         ttr: Seconds(1),
         body: Bytes::from_static(b"after"),
     };
-    let put = self::client(&nodes, 1, "kept")
+    let new = self::client(&nodes, 1, "kept")
         .ask(&request)
         .expect("an answer");
-    assert!(matches!(put, Reply::Inserted(_)), "{put:?}");
+    // A client remembers the ID of the lost job.
+    assert!(matches!(new, Reply::Inserted(job) if job > put), "{new:?}");
 }

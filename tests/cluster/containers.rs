@@ -10,6 +10,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use trellis_store::{Quarantine, QuarantineKind};
 use trellis_testkit::{
     certificates::{Authority, Kind},
     process::{Killed, temporary_folder, trellis_binary, without_settings},
@@ -191,6 +192,12 @@ fn the_upgrade_check_follows_a_cluster_to_its_loss_and_recovery_is_repeatable() 
     recover("--give-up 0 --name trellis-0 -b node-0", 64, cluster);
     let flags = format!("--give-up {cluster} --name trellis-0 -b node-0");
     recover(&flags, 0, "first node");
+    // As if the first run had ended before it removed the node's quarantine.
+    let note = Quarantine {
+        kind: QuarantineKind::Ahead,
+        why: "it has entries that the cluster has lost".to_owned(),
+    };
+    note.write(&here.join("node-0")).expect("a note");
     recover(&flags, 0, "already replaced");
     nodes.run(0);
     expect(&here, &format!("health --wait 30 --addr {address}"), 0, "");

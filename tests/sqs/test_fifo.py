@@ -235,3 +235,13 @@ def test_a_repeated_receive_attempt_does_not_return_a_deleted_message(fifo):
 def test_a_standard_queue_refuses_a_receive_attempt_id(queue):
     with raises(INVALID):
         queue.receive(1, ReceiveRequestAttemptId="attempt")
+
+
+def test_a_dead_letter_can_be_sent_back_with_its_deduplication_id(sqs, fifo, name):
+    source = Queue.create(sqs, f"{name}-source.fifo", RedrivePolicy=fifo.as_target(1))
+    source.send("poison", MessageGroupId="g", MessageDeduplicationId="original")
+    source.change_visibility(source.receive_one(), 0)
+    dead = fifo.receive_one()
+    assert dead["Attributes"]["MessageDeduplicationId"] == dead["MessageId"]
+    source.send(dead["Body"], MessageGroupId="g", MessageDeduplicationId=dead["MessageId"])
+    assert source.receive_one()["Body"] == "poison"

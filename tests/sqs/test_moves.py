@@ -60,6 +60,15 @@ def test_a_redrive_returns_each_message_to_its_source(sqs, name, dead, source):
     assert "DeadLetterQueueSourceArn" not in message["Attributes"]
 
 
+def test_a_redrive_finds_a_source_that_was_created_again(sqs, dead, source):
+    dead_letter(source, ["a"])
+    sqs.delete_queue(QueueUrl=source.url)
+    Queue.create(sqs, source.name, RedrivePolicy=dead.as_target(1))
+    start(dead)
+    assert finished(dead)["Status"] == "COMPLETED"
+    assert bodies(source.drain()) == ["a"]
+
+
 def test_a_task_moves_all_messages_to_its_destination(dead, source, queue):
     dead_letter(source, ["dead"])
     # More than one command of the task can move.

@@ -1,4 +1,4 @@
-//! Two short stories for every commit; `make disks` tells all of them, at length.
+//! Short stories for every commit; `make disks` tells all of them, at length.
 
 use std::{
     path::Path,
@@ -35,4 +35,9 @@ fn the_power_of_all_nodes_goes_at_once_and_nothing_acknowledged_is_lost() {
 #[test]
 fn one_failed_sync_ends_a_node_with_one_line_and_its_own_code() {
     holds("sync-error", 1);
+}
+
+#[test]
+fn a_damaged_log_of_one_node_loses_no_job_while_another_lags() {
+    holds("damaged-files", 1);
 }

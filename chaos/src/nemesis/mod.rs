@@ -10,6 +10,7 @@ mod kills;
 mod losses;
 mod members;
 mod partitions;
+mod recovery;
 mod restarts;
 mod room;
 mod slow;
@@ -259,6 +260,7 @@ pub const KINDS: &[Kind] = &[
     Kind::new("folder-deleted", 42, "a node comes back with an empty folder and the same name", || Box::new(files::Deleted::default())),
     Kind::new("rolling-restart", 43, "all nodes restarted one after the other, each when the one before is ready", || Box::new(restarts::Rolling)),
     Kind::new("install", 45, "a far-behind follower is sent a snapshot while the log is purged", || Box::new(snapshots::Install::plain())),
+    Kind::new("recover", 47, "all nodes die, two lose their disks, and `recover` goes on with the third", || Box::new(recovery::Recover)).outage().kills(),
     Kind::new("cut-groups", 54, "two groups do not hear each other; each has its majority", || Box::new(groups::Cut::default())).groups().light().slow(),
     Kind::new("kill-majority", 55, "kill -9 of two of three of one group; the other goes on", || Box::new(groups::Majority::default())).groups().outage().kills(),
     Kind::new("kill-host", 56, "kill -9 of the node that serves most clients of another group's nodes", || Box::new(groups::Host::default())).groups().light().kills(),

@@ -97,6 +97,7 @@ pub(super) const FAULTS: &[Entry] = &[
     tried(56, "kill -9 of a node that serves clients of another group", &[]),
     tried(57, "a tube placed in another group under load", &[]),
     tried(58, "the memory limit is reached", &["a_full_cluster_refuses_all_growth_and_can_be_drained"]),
+    tried(59, "a file is truncated, zeroed at its end, removed or rolled back while another node lags", &["a_file_that_was_cut_off_is_noticed", "a_file_that_is_missing_is_noticed", "a_damaged_log_of_one_node_loses_no_job_while_another_lags"]),
 ];
 
 #[cfg(test)]
@@ -127,7 +128,7 @@ mod tests {
         // The code names faults by number, so none moves up when one goes.
         let gone = [26];
         let numbers: Vec<u32> = FAULTS.iter().map(|fault| fault.number).collect();
-        let all = (1..=58).filter(|number| !gone.contains(number));
+        let all = (1..=59).filter(|number| !gone.contains(number));
         assert_eq!(numbers, all.collect::<Vec<_>>());
         // Tried by chaos or the disk stories only.
         let elsewhere = [14, 17, 36, 54, 56, 57];

@@ -25,6 +25,7 @@ pub mod schedules;
 pub mod search;
 pub mod send;
 pub mod settings;
+pub mod sqs;
 pub mod stats;
 pub mod status;
 pub mod tokens;

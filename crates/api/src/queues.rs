@@ -8,6 +8,7 @@ use crate::{
     consumer::{Consumer, NewConsumer},
     fields::{integer, present},
     settings::{ChangedSettings, Settings},
+    sqs::SqsSettings,
     status::QueueStatus,
 };
 
@@ -30,6 +31,10 @@ pub struct Queue {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Consumer, required = false)]
     pub consumer: Option<Consumer>,
+    /// Present if the queue was configured for SQS clients and neither drops nor reorders their messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = SqsSettings, required = false)]
+    pub sqs: Option<SqsSettings>,
     /// The number of queues that use this one as their dead-letter queue.
     // `None` from earlier releases, which do not report it.
     #[schema(value_type = u32, required = true)]
@@ -238,6 +243,12 @@ pub struct Preview {
     pub discards: u64,
     /// Additional messages that it would discard within a minute unless they are delivered.
     pub discards_soon: u64,
+    /// The most history records that a shorter or smaller history would delete, now or within a minute.
+    #[serde(default)]
+    pub discards_history: u64,
+    /// Whether the queue keeps messages that exhaust their retries now, and would drop them.
+    #[serde(default)]
+    pub starts_dropping: bool,
     /// Whether the proposed consumer has `headers` and they equal the current ones, whose values cannot be read.
     #[serde(default)]
     pub same_headers: bool,

@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 use crate::{
     error::Problem,
     fields::{integer, nullable_integer, parse_queue, present, within},
+    sqs::SqsSettings,
 };
 
 /// The longest delay or timeout, in seconds.
@@ -243,6 +244,16 @@ pub struct ChangedSettings {
     )]
     #[schema(value_type = Option<u64>, required = false, minimum = 65_536, maximum = 9_007_199_254_740_991_i64)]
     pub history_bytes: Option<Option<u64>>,
+    /// Makes it a queue for SQS clients, even if the object is empty. A new queue then gets the defaults of SQS:
+    /// unlimited retries without a delay, a retention of four days, and ordered keys if its name ends with `.fifo`. Any
+    /// other queue that has no `sqs` yet gets these retries and this order.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = SqsSettings, required = false)]
+    pub sqs: Option<SqsSettings>,
 }
 
 /// Per-key settings to change. Omitted settings keep their value.
@@ -345,7 +356,10 @@ impl ChangedSettings {
             closed,
             history_s,
             history_bytes,
+            sqs,
         } = self.clone();
+        // These are not part of the policy.
+        sqs.unwrap_or_default().check_ranges()?;
         let mut policy = to.clone();
         if let Some(max) = max_retries {
             policy.max_retries = optional("max_retries", max, 0, 1_000)?;

@@ -15,6 +15,7 @@ pub mod output;
 pub mod preflight;
 pub mod project;
 pub mod queues;
+mod sqs_attributes;
 pub mod tokens;
 pub mod units;
 pub mod worker;

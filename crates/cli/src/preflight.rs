@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use trellis_api::{
     Code, Operation as _, Problem,
     bulk::NewSelection,
-    queues::{Preview, ProposedChange},
+    queues::{Preview, ProposedChange, Queue},
     routes::{PreviewQueue, SelectMessages},
     search::Filter,
     settings::validate_settings,
@@ -16,6 +16,7 @@ use trellis_api::{
 use crate::{
     client::{Client, ClientError, queue_name},
     output::{duration, message_count, notice},
+    sqs_attributes::SQS,
 };
 
 /// The effect of new settings on existing messages.
@@ -23,6 +24,8 @@ use crate::{
 pub struct Impact {
     pub(crate) discards: u64,
     discards_soon: u64,
+    pub(crate) discards_history: u64,
+    starts_dropping: bool,
     retention: u64,
     is_estimate: bool,
     /// Whether the webhook already has exactly the proposed headers.
@@ -30,8 +33,25 @@ pub struct Impact {
 }
 
 impl Impact {
-    /// Describes the loss, if there is one.
-    pub fn warning(&self, queue: &str) -> Option<String> {
+    /// Describes each kind of data that the change discards.
+    pub fn warnings(&self, queue: &str) -> Vec<String> {
+        let records = self.discards_history;
+        let history = (records > 0).then(|| {
+            let plural = if records == 1 { "" } else { "s" };
+            format!("{queue}: the change deletes up to {records} record{plural} of its history")
+        });
+        let dropping = self.starts_dropping.then(|| {
+            format!(
+                "{queue}: messages that exhaust their retries will be discarded instead of kept"
+            )
+        });
+        [self.retention_warning(queue), history, dropping]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    fn retention_warning(&self, queue: &str) -> Option<String> {
         let about = if self.is_estimate { "about " } else { "" };
         let loss = match (self.discards, self.discards_soon) {
             (0, 0) => return None,
@@ -71,6 +91,15 @@ pub fn parse_change(
     parse_body(&change.to_string())
 }
 
+/// A queue's current values of all fields of `ChangedSettings`; null for a plain tube.
+pub(crate) fn all_settings(queue: &Queue) -> Value {
+    let mut settings = json!(queue.settings);
+    if let (Value::Object(fields), Some(sqs)) = (&mut settings, queue.sqs) {
+        fields.insert(SQS.to_owned(), json!(sqs));
+    }
+    settings
+}
+
 fn validate(settings: &Map<String, Value>) -> Result<(), Problem> {
     validate_settings(settings).map_err(|detail| Problem::new(Code::Malformed, detail))
 }
@@ -92,6 +121,8 @@ pub fn preview(
     let Preview {
         discards,
         discards_soon,
+        discards_history,
+        starts_dropping,
         same_headers,
     } = match result {
         Err(_) if is_estimate => {
@@ -117,6 +148,8 @@ pub fn preview(
     Ok(Impact {
         discards,
         discards_soon,
+        discards_history,
+        starts_dropping,
         retention: retention.unwrap_or_default(),
         is_estimate,
         same_headers,
@@ -143,7 +176,7 @@ fn estimate(client: &Client, queue: &str, retention: u64) -> Result<Preview, Cli
     Ok(Preview {
         discards,
         discards_soon,
-        same_headers: false,
+        ..Preview::default()
     })
 }
 

@@ -22,8 +22,9 @@ use trellis_rpc::pb::{self, append_reply::Reply};
 use trellis_types::NodeId;
 
 use crate::{
-    Position, StateStore,
+    Position,
     clocks::Clocks,
+    committed::CommitGuard,
     raft::{
         Applied, Entry, LogId, StateMachine, TypeConfig, log_id_from, log_id_to, vote_from, vote_to,
     },
@@ -38,7 +39,7 @@ pub struct Front(Arc<Inner>);
 struct Inner {
     me: NodeId,
     raft: Raft<TypeConfig, StateMachine>,
-    store: Arc<dyn StateStore>,
+    guard: CommitGuard,
     clocks: Arc<Clocks>,
     running: AtomicBool,
     /// See [`Consensus::take_entries`](crate::Consensus::take_entries).
@@ -56,8 +57,7 @@ struct Inner {
 impl Front {
     pub(crate) fn new(
         me: NodeId,
-        raft: Raft<TypeConfig, StateMachine>,
-        store: Arc<dyn StateStore>,
+        guard: CommitGuard,
         clocks: Arc<Clocks>,
         distrusted: Arc<AtomicBool>,
         applied: Arc<Applied>,
@@ -68,8 +68,8 @@ impl Front {
             no_room: earlier.no_room(),
             receiving: Arc::new(tokio::sync::Mutex::new(earlier)),
             me,
-            raft,
-            store,
+            raft: guard.raft.clone(),
+            guard,
             clocks,
             running: AtomicBool::new(false),
             room: Room::default(),
@@ -123,6 +123,17 @@ impl Front {
         }
     }
 
+    /// Passes on a request unless it contradicts a committed entry.
+    async fn checked(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        let entries = request.entries.iter().map(entry_id);
+        let ids = request.prev_log_id.into_iter().chain(entries);
+        self.0.guard.check(request.vote, ids).await?;
+        Ok(request)
+    }
+
     /// Log entries, pipelined. An accepted request with `omit_reply` gets no reply.
     ///
     /// # Errors
@@ -142,6 +153,7 @@ impl Front {
         // For each request that Raft has not answered yet, whether the leader needs no reply.
         let omitted = Arc::new(Mutex::new(VecDeque::new()));
         let pending = omitted.clone();
+        let guarded = self.clone();
         let requests = requests
             .map(move |request| {
                 let request = request?;
@@ -151,6 +163,10 @@ impl Front {
                 }
                 pending.lock().push_back(request.omit_reply);
                 append_request(request)
+            })
+            .then(move |request| {
+                let this = guarded.clone();
+                async move { this.checked(request?).await }
             })
             .scan((), move |(), request| {
                 future::ready(match request {
@@ -188,14 +204,10 @@ impl Front {
     /// UNAVAILABLE if this node does not take part in Raft; INVALID_ARGUMENT for nonsense.
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
         let raft = self.taking_part()?;
-        let request = append_request(request)?;
+        let request = self.checked(append_request(request)?).await?;
         let (vote, previous) = (request.vote, request.prev_log_id);
         let carries_nothing = request.entries.is_empty();
-        let last = request
-            .entries
-            .last()
-            .map(|entry| entry.position().into())
-            .or(previous);
+        let last = request.entries.last().map(entry_id).or(previous);
         let answered = raft.append_entries(request);
         let followed = raft.with_raft_state(move |state| {
             // Handled behind the heartbeat itself. What has another answer gets it at once.
@@ -302,19 +314,22 @@ impl Front {
         &self,
         parts: impl Stream<Item = Result<pb::SnapshotPart, Status>> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<pb::SnapshotReply, Status>>, Status> {
-        let raft = self.taking_part()?;
+        self.taking_part()?;
         let begun = self.0.receiving.clone().try_lock_owned();
         let broken =
             begun.map_err(|_| Status::unavailable("another snapshot is being received"))?;
         Ok(reception::receive(
-            raft.clone(),
-            self.0.store.clone(),
+            self.0.guard.clone(),
             self.0.applied.clone(),
             broken,
             parts.boxed(),
             self.0.snapshot_stall,
         ))
     }
+}
+
+fn entry_id(entry: &Entry) -> LogId {
+    entry.position().into()
 }
 
 fn append_request(request: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {

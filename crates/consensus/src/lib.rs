@@ -8,6 +8,7 @@ mod acks;
 mod archive;
 mod blocking;
 mod clocks;
+mod committed;
 mod consensus;
 mod errors;
 mod fail_stop;

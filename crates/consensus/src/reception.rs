@@ -18,7 +18,9 @@ use tonic::Status;
 use trellis_rpc::pb::{self, snapshot_part::Part, snapshot_reply::Reply};
 
 use crate::{
-    Membership, Position, SnapshotFile, SnapshotReceiver, StateStore, TooNew, blocking, fail_stop,
+    Membership, Position, SnapshotFile, SnapshotReceiver, TooNew, blocking,
+    committed::CommitGuard,
+    fail_stop,
     front::{missing, stopped},
     raft::{
         Applied, RaftSnapshot, SnapshotTransfer, StateMachine, TypeConfig, VoteOf, vote_from,
@@ -80,16 +82,14 @@ struct At {
 ///
 /// [`Front::snapshot`]: crate::Front::snapshot
 pub(crate) fn receive(
-    raft: RaftHandle,
-    store: Arc<dyn StateStore>,
+    guard: CommitGuard,
     applied: Arc<Applied>,
     slot: Slot,
     parts: Parts,
     stall: Duration,
 ) -> BoxStream<'static, Result<pb::SnapshotReply, Status>> {
     let step = Step::Begin {
-        raft,
-        store,
+        guard,
         applied,
         slot,
         parts,
@@ -106,8 +106,7 @@ pub(crate) fn receive(
 
 enum Step {
     Begin {
-        raft: RaftHandle,
-        store: Arc<dyn StateStore>,
+        guard: CommitGuard,
         applied: Arc<Applied>,
         slot: Slot,
         parts: Parts,
@@ -132,21 +131,19 @@ impl Step {
     async fn take(self) -> Result<(Reply, Option<Self>), Status> {
         match self {
             Self::Begin {
-                raft,
-                store,
+                guard,
                 applied,
                 slot,
                 parts,
                 stall,
-            } => begin(raft, store, applied, slot, parts, stall).await,
+            } => begin(guard, applied, slot, parts, stall).await,
             Self::Receive(reception) => Ok((Reply::Vote(reception.run().await?), None)),
         }
     }
 }
 
 async fn begin(
-    raft: RaftHandle,
-    store: Arc<dyn StateStore>,
+    guard: CommitGuard,
     applied: Arc<Applied>,
     mut slot: Slot,
     mut parts: Parts,
@@ -157,6 +154,7 @@ async fn begin(
             "a snapshot must start with its manifest",
         ));
     };
+    let (raft, store) = (guard.raft.clone(), guard.store.clone());
     let vote = vote_from(manifest.vote.ok_or_else(|| missing("vote"))?);
     // Spares a former leader and this disk the whole transfer; openraft looks again at its end.
     let known = raft.server_metrics().borrow_watched().vote;
@@ -164,6 +162,7 @@ async fn begin(
         return Ok((Reply::Vote(vote_to(known)), None));
     }
     let position = Position::from(manifest.position.ok_or_else(|| missing("position"))?);
+    guard.check(vote, std::iter::once(position.into())).await?;
     let membership = Membership::from(manifest.membership.ok_or_else(|| missing("membership"))?);
     let meta = SnapshotMeta {
         last_log_id: Some(position.into()),

@@ -108,6 +108,12 @@ pub trait StateStore: Send + Sync + 'static {
     /// The local log is durable up to and including `index`; design 10.2: no window beyond it is
     /// written. Called often, from any thread.
     fn log_flushed(&self, index: u64);
+
+    /// The leader lacks entries that this node knows to be committed. A durable store quarantines the node, so that
+    /// an operator can recover them.
+    fn preserve(&self, why: &str) {
+        tracing::error!(why, "refusing the leader's entries");
+    }
 }
 
 /// Reads what only the store has: the bodies of jobs, and message history.

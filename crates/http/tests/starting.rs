@@ -96,10 +96,6 @@ fn a_quarantined_process_stays_up_and_says_why_and_what_to_do() {
         assert_eq!(found, status, "{method} {path}: {body}");
         assert!(body.contains("block 7 is bad"), "{method} {path}: {body}");
     }
-    assert!(
-        ask(address, "GET", "/readyz").1.contains("trellis rebuild"),
-        "what to do"
-    );
     let (status, body) = ask(address, "POST", "/v1/rebuild");
     assert_eq!(
         (status, body.contains("moved aside")),

@@ -18,6 +18,7 @@ mod core;
 mod counters;
 mod environment;
 mod groups;
+mod incidents;
 mod leader;
 mod listener;
 mod managed;
@@ -46,8 +47,9 @@ pub use core::{Core, CoreParts, DoorState, LeadError, Unanswered, Worker};
 pub use counters::Counters;
 pub use environment::{Environment, WallClock};
 pub use groups::{
-    ForwardError, ForwardedResponse, GroupsOverview, HttpHeader, ListedGroup, ListedRule,
-    PassedAnswer, PassedCaller, PassedRequest, PeerApi, RemoteWorker, WorkerHears, WorkerSays,
+    ForwardError, ForwardedResponse, GrantedLeases, GroupsOverview, HttpHeader, ListedGroup,
+    ListedRule, PassedAnswer, PassedCaller, PassedRequest, PeerApi, RemoteWorker, WorkerHears,
+    WorkerSays,
 };
 pub use listener::CoreListener;
 pub use managed::{CommandError, ManagedCommand, PauseTube, PullOutcome, load_body};

@@ -67,12 +67,15 @@ impl Listener for CoreListener {
         self.hear_of_level(machine);
         self.hear_of_groups(machine);
         // A starting node replays entries that it has logged before.
-        if (outcome.counted != Totals::default() || !outcome.timings.is_empty())
+        if (outcome.counted != Totals::default()
+            || !outcome.timings.is_empty()
+            || outcome.excused > 0)
             && (self.core.leading.lock().is_some()
                 || matches!(*self.core.phase.borrow(), Phase::Open(_)))
         {
             let mut metrics = self.core.queue_metrics.lock();
             metrics.totals = metrics.totals.plus(&outcome.counted);
+            metrics.excused += outcome.excused;
             metrics.observe(&outcome.timings, machine);
             drop(metrics);
             let mut log = self.core.discards.lock();

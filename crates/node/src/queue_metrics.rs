@@ -91,6 +91,8 @@ struct QueueTimes {
 pub struct QueueMetrics {
     /// The events of all queues, including deleted ones.
     pub totals: Totals,
+    /// See [`Outcome::excused`](trellis_queue::Outcome::excused).
+    pub excused: u64,
     /// The times of all queues.
     pub times: Times,
     queues: BTreeMap<TubeId, Box<QueueTimes>>,

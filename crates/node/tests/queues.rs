@@ -53,6 +53,7 @@ fn send(body: &'static str) -> Command {
         imported: None,
         trailer_bytes: 0,
         in_turn: false,
+        ttr: None,
     };
     Command::Send(Box::new(Send {
         tube: tube("mail"),

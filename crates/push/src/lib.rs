@@ -8,6 +8,7 @@ mod metrics;
 mod notes;
 mod outgoing;
 mod schedule;
+mod sqs_notes;
 #[cfg(test)]
 mod stored_formats;
 mod webhook;
@@ -28,6 +29,7 @@ pub use outgoing::Outgoing;
 pub use schedule::{
     BadTiming, Last, Missed, OWN_QUEUE_PREFIX, Outcomes, Schedule, Template, Timing,
 };
+pub use sqs_notes::SqsNotes;
 pub use webhook::{
     AddressRefused, Headers, Secret, Transport, UrlPolicy, url_origin, url_without_credentials,
 };

@@ -184,6 +184,10 @@ pub enum LeaderCommand {
     /// Every fault up to this time is in the log, so deliveries whose deadline had passed by then may time
     /// out. Feature level 3.
     ConfirmHealth(Timestamp),
+    /// As [`Self::RecordFault`], for the deliveries of one queue. Feature level 4.
+    RecordQueueFault(TubeName),
+    /// See [`MetaRow::skip_ids`](crate::MetaRow::skip_ids). Feature level 4.
+    SkipIds(u64),
 }
 
 /// A replicated setting and its new value.

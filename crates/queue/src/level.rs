@@ -1,4 +1,7 @@
-use crate::{Command, managed::DocumentKind};
+use crate::{
+    Command,
+    managed::{DocumentKind, Message},
+};
 
 /// The highest feature level that this binary understands: of rows, commands and what apply makes of
 /// them. A level belongs to a release, not to a feature: all that changes any of these before the next
@@ -11,6 +14,10 @@ pub const FEATURE_LEVEL: u32 = 4;
 /// attempt, ordered keys go by arrival, and the cluster finishes the deletion of a queue by itself.
 pub const LEVEL_3: u32 = 3;
 
+/// The level from which retention is exact, faults can be recorded for one queue, and a partly refused send keeps the
+/// order of its keys.
+pub const LEVEL_4: u32 = 4;
+
 /// From this level on a hold has a moment at which it began, and a reservation that no client was told of
 /// is not counted against its job.
 pub(crate) const UNSEEN_FROM: u32 = 2;
@@ -20,7 +27,7 @@ impl Command {
     /// before the machine is at that level.
     pub fn level(&self) -> u32 {
         match self {
-            Self::Send(send) if send.messages.iter().any(|it| it.level() >= LEVEL_3) => LEVEL_3,
+            Self::Send(send) => send.messages.iter().map(Message::level).fold(2, u32::max),
             Self::DropQueue(drop) if drop.purge.is_some() => LEVEL_3,
             Self::Pull(pull) if pull.only.is_some() || pull.runs => LEVEL_3,
             Self::ReplaceDocument(replace) if replace.kind == DocumentKind::Task => LEVEL_3,
@@ -44,7 +51,6 @@ impl Command {
             | Self::Undecodable => 1,
             Self::SetQueue(_)
             | Self::DropQueue(_)
-            | Self::Send(_)
             | Self::Pull(_)
             | Self::Settle(_)
             | Self::Act(_)

@@ -31,10 +31,12 @@ mod worker;
 pub use change::{Change, Key};
 pub use command::{Command, LeaderCommand, Setting, Unseen};
 pub use entry::{Batch, Content, Entry, Item};
-pub use level::{FEATURE_LEVEL, LEVEL_3};
+pub use level::{FEATURE_LEVEL, LEVEL_3, LEVEL_4};
 pub use machine::{BadImage, Cursor, Machine, Messages};
 pub use outcome::{Answer, DiscardReason, Event, Fate, Outcome, Timing, TimingKind, Verdict};
 pub use routing::{GroupEntry, RoutingTable, Rule};
-pub use row::{JobRow, JobState, MetaRow, OriginRow, Row, TubeId, TubeRow, WaitRow};
+pub use row::{
+    JobRow, JobState, MetaRow, OriginRow, RetentionPause, Row, TubeId, TubeRow, WaitRow,
+};
 pub use view::{JobView, MisplacedTube, OriginView, ServerView, TubeView};
 pub use worker::{Protocol, WorkerInfo, WorkerRow};

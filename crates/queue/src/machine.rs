@@ -39,8 +39,8 @@ pub use image::BadImage;
 pub use managed::{Cursor, Messages};
 
 use crate::{
-    Change, Content, Entry, JobState, Key, LEVEL_3, MetaRow, Outcome, RoutingTable, TubeId,
-    WorkerInfo,
+    Change, Content, Entry, JobState, Key, LEVEL_3, LEVEL_4, MetaRow, Outcome, RoutingTable,
+    TubeId, WorkerInfo,
     managed::{Attributes, LaneId},
 };
 use by_name::ByName;
@@ -97,6 +97,8 @@ pub struct Machine {
     changed_turns: BTreeSet<TubeId>,
     /// Queues in which a place, a turn or a token has become free. Empty between applies.
     freed: BTreeSet<TubeId>,
+    /// Messages that expired during a delivery which has just ended. Empty between applies.
+    returned_expired: Vec<JobId>,
     /// Messages that pulls got in this apply beyond the first of each.
     pulled: usize,
     /// Sum of the fingerprints of all rows but those in `touched`.
@@ -214,6 +216,7 @@ impl Machine {
             changed_lanes: BTreeSet::new(),
             changed_turns: BTreeSet::new(),
             freed: BTreeSet::new(),
+            returned_expired: Vec::new(),
             pulled: 0,
             sum: 0,
             touched: BTreeSet::new(),
@@ -233,6 +236,9 @@ impl Machine {
         // A new leader's clock may lag behind the old one's; time in the log never runs back.
         let is_behind = self.next_due().is_some_and(|at| at <= self.meta.now);
         self.meta.now = self.meta.now.max(entry.at);
+        if self.meta.resume_retention(self.meta.now) {
+            self.reindex_all_ages();
+        }
         self.fall_due(bound_of(&entry.content, is_behind), &mut out);
         match &entry.content {
             Content::Batches(batches) => {
@@ -251,6 +257,7 @@ impl Machine {
         self.file_records(&mut out);
         out.timings = std::mem::take(&mut self.report.timings);
         out.counted = std::mem::take(&mut self.report.counted);
+        out.excused = std::mem::take(&mut self.report.excused);
         self.close_books(&mut out);
         out
     }
@@ -279,6 +286,10 @@ impl Machine {
 
     fn at_level_3(&self) -> bool {
         self.meta.feature_level >= LEVEL_3
+    }
+
+    fn at_level_4(&self) -> bool {
+        self.meta.feature_level >= LEVEL_4
     }
 
     /// The next number for a burial, a hold or a wait.

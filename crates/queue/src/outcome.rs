@@ -19,6 +19,8 @@ pub struct Outcome {
     pub timings: Vec<Timing>,
     /// What was added to the totals of all queues, for metrics.
     pub counted: Totals,
+    /// The deliveries that a fault ended, or may have ended, and that therefore cost no attempt. For metrics.
+    pub excused: u64,
 }
 
 impl Outcome {
@@ -30,12 +32,14 @@ impl Outcome {
             discarded,
             timings,
             counted,
+            excused,
         } = next;
         self.events.extend(events);
         self.changes.extend(changes);
         self.discarded.extend(discarded);
         self.timings.extend(timings);
         self.counted = self.counted.plus(&counted);
+        self.excused = self.excused.saturating_add(excused);
     }
 }
 

@@ -91,6 +91,17 @@ pub struct MetaRow {
     pub archive_bytes_max: Option<u64>,
     /// See [`Setting`](crate::Setting). 0 until the leader sets it.
     pub archive_cluster: u64,
+    /// The periods that do not count toward retention, oldest first: one for each restore. Empty below level 4.
+    pub retention_pauses: Vec<RetentionPause>,
+}
+
+/// The time from a backup to the first entry of the cluster that was restored from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RetentionPause {
+    /// When the backup was taken.
+    pub from: Timestamp,
+    /// The time of that entry; equal to `from` until it is applied.
+    pub until: Timestamp,
 }
 
 impl MetaRow {
@@ -103,6 +114,40 @@ impl MetaRow {
             self.first_level_3_job = self.next_job;
         }
         self.feature_level = self.feature_level.max(level);
+    }
+
+    /// Skips job IDs and sequence numbers that a lost cluster may have assigned. Clients remember both: the sequence
+    /// numbers as versions of queues and documents, and as the bounds of selections.
+    pub fn skip_ids(&mut self, count: u64) {
+        self.next_job = self.next_job.saturating_add(count);
+        // The gap of the IDs can be too large to repeat within the 53 bits of a JSON number.
+        self.next_sequence = self.next_sequence.saturating_add(count.min(1 << 40));
+    }
+
+    /// Stops the retention periods of all messages from this time until the next entry.
+    pub fn pause_retention(&mut self, from: Timestamp) {
+        let from = from.max(self.now);
+        self.retention_pauses.pop_if(|last| last.until == last.from);
+        self.retention_pauses
+            .push(RetentionPause { from, until: from });
+    }
+
+    /// Ends a pause that began before `now`. Returns whether there was one.
+    pub(crate) fn resume_retention(&mut self, now: Timestamp) -> bool {
+        let last = self.retention_pauses.last_mut();
+        let open = last.filter(|last| last.until == last.from && last.from < now);
+        open.map(|pause| pause.until = now).is_some()
+    }
+
+    /// When a retention period that began at `since` ends.
+    pub(crate) fn retention_end(&self, since: Timestamp, retention: Seconds) -> Timestamp {
+        let extend = |end: Timestamp, pause: &RetentionPause| match pause.from < end {
+            true => end.after_ms(pause.until.ms_since(pause.from.max(since))),
+            false => end,
+        };
+        self.retention_pauses
+            .iter()
+            .fold(since.after(retention), extend)
     }
 }
 

@@ -7,7 +7,7 @@ use tonic::{
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint, Server, Uri},
 };
-use trellis_types::NodeId;
+use trellis_types::{NodeId, limits::API_CONNECTIONS_MAX};
 
 use crate::{
     MESSAGE_BYTES_MAX, Network, Security, SharedIdentity, Start, Tcp,
@@ -19,6 +19,14 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// A stream never waits for window updates while this much is in flight: several full entries.
 const STREAM_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
+/// The windows of [`Lane::Clients`]. Unread data counts against both, so the connection's window, which is the largest
+/// that HTTP/2 allows, covers a stalled stream for every connection that a node accepts.
+const CLIENT_STREAM_WINDOW_BYTES: u32 = 128 * 1024;
+const CLIENT_CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
+const _: () = assert!(
+    CLIENT_STREAM_WINDOW_BYTES as usize * API_CONNECTIONS_MAX
+        < CLIENT_CONNECTION_WINDOW_BYTES as usize
+);
 
 /// What a connection is for. Each has its own, so that no load delays what must be quick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -31,6 +39,8 @@ pub enum Lane {
     Snapshot,
     /// Batches and pings between origins and the leader.
     Forward,
+    /// Requests and workers that are forwarded to another group. Each stream is read as slowly as its client reads.
+    Clients,
     /// Everything else: reads, hello, membership.
     Control,
 }
@@ -94,13 +104,13 @@ impl Peers {
     /// INVALID_ARGUMENT if `address` is no host:port.
     pub fn channel(&self, node: NodeId, address: &str, lane: Lane) -> Result<PeerChannel, Status> {
         let channel = if node == NodeId::default() {
-            self.connection(address)?
+            self.connection(address, lane)?
         } else {
             let mut channels = self.channels.lock();
             match channels.get(&(node, lane)) {
                 Some((known, channel)) if known == address => channel.clone(),
                 _ => {
-                    let channel = self.connection(address)?;
+                    let channel = self.connection(address, lane)?;
                     channels.insert((node, lane), (address.to_owned(), channel.clone()));
                     channel
                 }
@@ -145,14 +155,18 @@ impl Peers {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    fn connection(&self, address: &str) -> Result<Channel, Status> {
+    fn connection(&self, address: &str, lane: Lane) -> Result<Channel, Status> {
+        let (stream_window, connection_window) = match lane {
+            Lane::Clients => (CLIENT_STREAM_WINDOW_BYTES, CLIENT_CONNECTION_WINDOW_BYTES),
+            _ => (STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
+        };
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| Status::invalid_argument(format!("`{address}` is not host:port")))?
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+            .initial_stream_window_size(stream_window)
+            .initial_connection_window_size(connection_window);
         let network = self.network.clone();
         Ok(
             endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {

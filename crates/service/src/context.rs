@@ -8,7 +8,8 @@ use trellis_api::{RawRequest, RawResponse, Route, json_response};
 use trellis_types::GroupId;
 
 use crate::{
-    auth::access::Caller, budget::Permit, local::LocalQueues, routing::fan_out::query_other_groups,
+    auth::access::Caller, budget::Permit, local::LocalQueues, messages::leases::NewLeases,
+    routing::fan_out::query_other_groups,
 };
 
 /// An authorized request.
@@ -53,6 +54,7 @@ pub(crate) struct Reply<T> {
     body: T,
     version: Option<u64>,
     permit: Option<Permit>,
+    leases: Option<NewLeases>,
 }
 
 impl<T> From<T> for Reply<T> {
@@ -61,6 +63,7 @@ impl<T> From<T> for Reply<T> {
             body,
             version: None,
             permit: None,
+            leases: None,
         }
     }
 }
@@ -79,6 +82,14 @@ impl<T: Serialize> Reply<T> {
         }
     }
 
+    /// Names the leases that the response grants.
+    pub(crate) fn with_leases(self, leases: NewLeases) -> Self {
+        Self {
+            leases: Some(leases),
+            ..self
+        }
+    }
+
     pub(crate) fn encode(self, route: &Route) -> RawResponse {
         if route.status == StatusCode::NO_CONTENT {
             let mut response = RawResponse::default();
@@ -91,6 +102,9 @@ impl<T: Serialize> Reply<T> {
             .and_then(|version| format!("\"{version}\"").parse().ok())
         {
             response.headers_mut().insert(header::ETAG, tag);
+        }
+        if let Some(leases) = self.leases {
+            response.extensions_mut().insert(leases);
         }
         match self.permit {
             Some(permit) => response.map(|body| permit.attach(body)),

@@ -1,7 +1,7 @@
 //! Idempotency keys. The hashes are replicated state, so their inputs must not change.
 
-use trellis_api::{IDEMPOTENCY_KEY, Problem, RawRequest};
-use trellis_queue::managed;
+use trellis_api::{IDEMPOTENCY_KEY, Problem};
+use trellis_queue::{LEVEL_4, managed};
 use trellis_tls::sha256;
 use trellis_types::limits;
 
@@ -64,18 +64,21 @@ fn unquote(header: &[u8]) -> Option<Vec<u8>> {
 /// As [`request_id`], for routes on which earlier releases ignored the key. Their clients may send any key, or the same
 /// key with different requests, so nothing is refused: only an identical request to the same resource is a retry.
 pub(crate) fn lenient_request_id(
-    raw: &RawRequest,
+    cx: &Context<'_>,
     kind: &str,
     resource: &str,
 ) -> Option<managed::Request> {
+    let raw = cx.raw;
     let key = raw
         .headers
         .get(IDEMPOTENCY_KEY)
         .filter(|key| !key.is_empty())?;
     let identity = [key.as_bytes(), resource.as_bytes(), &raw.body].join(&0);
+    // An older node would not recognize the retry of a request with a scoped key.
+    let caller = cx.caller.identity().filter(|_| cx.local.at_level(LEVEL_4));
     Some(managed::Request {
         hash: hash(kind, &identity),
-        scoped: None,
+        scoped: caller.map(|caller| hash(kind, &[caller.as_bytes(), &identity].join(&0))),
         fingerprint: 0,
     })
 }

@@ -296,7 +296,11 @@ impl LocalQueues {
 
     /// Whether the cluster has reached feature level 3. Never raises it.
     pub fn at_level_3(&self) -> bool {
-        self.read_local(|replica| replica.machine.feature_level() >= trellis_queue::LEVEL_3)
+        self.at_level(trellis_queue::LEVEL_3)
+    }
+
+    pub(crate) fn at_level(&self, level: u32) -> bool {
+        self.read_local(|replica| replica.machine.feature_level() >= level)
             .unwrap_or(false)
     }
 
@@ -320,25 +324,41 @@ impl LocalQueues {
         Err(Problem::new(Code::UpgradeUnfinished, detail))
     }
 
-    /// See [`Core::report_incident`].
-    pub(crate) fn report_incident(&self) {
+    /// See [`Core::report_queue_incident`].
+    pub(crate) fn report_incident(&self, queue: &TubeName) {
         if let Ok(node) = self.node() {
-            node.core().report_incident();
+            node.core().report_queue_incident(queue);
         }
     }
 
-    /// Reserves memory for a response from `queue` until the client has received it. Leases run meanwhile, so a wait is
-    /// an incident.
+    /// Reserves memory for a response from `queue` until the client has received it.
     pub async fn reserve_memory(&self, queue: &str, bytes: usize) -> Result<Permit, Problem> {
-        if bytes <= UNBUDGETED_BYTES {
-            return Ok(Permit::default());
-        }
-        if let Some(permit) = self.0.responses.try_reserve(queue, bytes) {
+        if let Some(permit) = self.try_reserve_memory(queue, bytes) {
             return Ok(permit);
         }
-        self.report_incident();
         let permit = self.0.responses.reserve(queue, bytes, RESPONSE_WAIT).await;
         permit.ok_or_else(|| Overload::Responses.refuse(&format_args!("queue {queue}")))
+    }
+
+    /// As [`Self::reserve_memory`], for messages that are being delivered. Their time runs meanwhile, so a wait is an
+    /// incident.
+    pub async fn reserve_delivery_memory(
+        &self,
+        queue: &TubeName,
+        bytes: usize,
+    ) -> Result<Permit, Problem> {
+        if let Some(permit) = self.try_reserve_memory(queue.as_str(), bytes) {
+            return Ok(permit);
+        }
+        self.report_incident(queue);
+        self.reserve_memory(queue.as_str(), bytes).await
+    }
+
+    fn try_reserve_memory(&self, queue: &str, bytes: usize) -> Option<Permit> {
+        match bytes {
+            ..=UNBUDGETED_BYTES => Some(Permit::default()),
+            _ => self.0.responses.try_reserve(queue, bytes),
+        }
     }
 
     /// The size of the bodies in one pull. Several must fit a queue's share of the response budget.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::time::sleep;
 use trellis_api::{
     Operation, PathParams as _, Placement, Problem, RawRequest, RawResponse, Request, Route, Scope,
-    delivery::{Lease, Pull, PulledMessages, Release, Settle},
+    delivery::{Lease, Pull, PulledMessages},
     fields::{parse_id, parse_json},
     parse_response,
     routes::{self, OperationId},
@@ -24,7 +24,11 @@ use crate::{
     budget::{Capacity, Permit},
     context::Context,
     local::LocalQueues,
-    routing::{forward::Call, placement::TOKEN_GROUP, schedules},
+    routing::{
+        forward::{Call, release_request},
+        placement::TOKEN_GROUP,
+        schedules,
+    },
     worker::{auth::WorkerAuth, session::Session, transport::WorkerTransport},
 };
 
@@ -135,25 +139,12 @@ impl QueueService {
 
     /// Returns leases that no client will receive, in whichever group owns the queue.
     pub async fn release(&self, queue: TubeName, leases: Vec<Lease>) {
-        let release: Vec<_> = leases
-            .into_iter()
-            .map(|lease_id| Release {
-                lease_id,
-                delay_s: None,
-            })
-            .collect();
-        if release.is_empty() {
+        if leases.is_empty() {
             return;
         }
-        let request = routes::SettleMessages::request(
-            queue,
-            Settle {
-                release,
-                ..Settle::default()
-            },
-        );
+        let request = release_request(&queue, leases);
         if self.call(&Caller::node(), request).await.is_err() {
-            self.local.report_incident();
+            self.local.report_incident(&queue);
         }
     }
 

@@ -71,7 +71,18 @@ impl Frontend {
         let caller = self
             .authenticator
             .authenticate_key(address, headers, key_id)
-            .await?;
+            .await;
+        let settles = matches!(
+            action,
+            Action::DeleteMessage
+                | Action::DeleteMessageBatch
+                | Action::ChangeMessageVisibility
+                | Action::ChangeMessageVisibilityBatch
+        );
+        if settles && caller.is_err() {
+            self.authenticator.report_unverified_settlement();
+        }
+        let caller = caller?;
         if caller.is_known() && !caller.has_token() {
             return Ok(Admitted {
                 caller,

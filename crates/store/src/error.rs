@@ -131,7 +131,7 @@ pub enum OpenError {
     Quarantined {
         /// Which folder.
         dir: PathBuf,
-        /// What was found when it was quarantined.
+        /// What was found when it was quarantined, and what to do about it.
         why: String,
     },
 

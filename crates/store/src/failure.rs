@@ -70,9 +70,12 @@ impl Failure {
 
     /// The same because the files are damaged: the folder is quarantined.
     pub(crate) fn damaged(&self, reason: impl fmt::Display) -> io::Error {
-        let reason = reason.to_string();
-        let note = Quarantine::damaged(&reason);
-        let ended = self.end(reason, &self.damaged, || {
+        self.quarantine(&Quarantine::damaged(reason.to_string()))
+    }
+
+    /// Stops the store for good, and quarantines its directory.
+    pub(crate) fn quarantine(&self, note: &Quarantine) -> io::Error {
+        let ended = self.end(note.advice(), &self.damaged, || {
             let noted = self.folder.as_deref().map(|folder| note.write(folder));
             if let Some(Err(error)) = noted {
                 // The next start finds the damage itself, or fails as well.

@@ -19,6 +19,7 @@ mod failure;
 mod folder;
 mod free_space;
 mod gate;
+mod id_gap;
 mod identity;
 mod journal;
 mod log;

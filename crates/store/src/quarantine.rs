@@ -24,6 +24,8 @@ pub enum QuarantineKind {
     Damaged,
     /// The state is whole but not that of the other replicas: log and vote are good.
     Differs,
+    /// The files are intact, and hold committed entries that the cluster has lost. Only a recovery opens them.
+    Ahead,
     /// Its content is on the way to the folder of evidence of that name.
     Rebuilding(String),
 }
@@ -51,6 +53,30 @@ impl Quarantine {
             kind: QuarantineKind::Differs,
             why: why.into(),
         }
+    }
+
+    /// The log holds committed entries that the leader lacks.
+    pub(crate) fn ahead(why: impl Into<String>) -> Self {
+        Self {
+            kind: QuarantineKind::Ahead,
+            why: why.into(),
+        }
+    }
+
+    /// What was found, and what an operator should do about it.
+    pub fn advice(&self) -> String {
+        let remedy = match self.kind {
+            QuarantineKind::Ahead => {
+                "do not rebuild this node, which has the only copy; `trellis recover` restores the cluster from it"
+            }
+            _ => "`trellis rebuild` moves the data aside and copies it from the other nodes",
+        };
+        format!("{}; {remedy} (docs/errors/quarantined.md)", self.why)
+    }
+
+    /// Whether the node in `dir` holds committed entries that its cluster has lost.
+    pub fn is_ahead(dir: &Path) -> bool {
+        matches!(Self::read(dir), Ok(Some(note)) if note.kind == QuarantineKind::Ahead)
     }
 
     /// The note in `dir`, if there is one. One that can't be understood counts as
@@ -89,6 +115,7 @@ impl Quarantine {
         let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
         let kind = match first.split_once(' ') {
             None if first == "differs" => QuarantineKind::Differs,
+            None if first == "ahead" => QuarantineKind::Ahead,
             Some(("rebuilding", into)) if is_evidence(into) => {
                 QuarantineKind::Rebuilding(into.to_owned())
             }
@@ -106,6 +133,7 @@ impl std::fmt::Display for Quarantine {
         match &self.kind {
             QuarantineKind::Damaged => writeln!(f, "damaged")?,
             QuarantineKind::Differs => writeln!(f, "differs")?,
+            QuarantineKind::Ahead => writeln!(f, "ahead")?,
             QuarantineKind::Rebuilding(into) => writeln!(f, "rebuilding {into}")?,
         }
         writeln!(f, "{}", self.why)
@@ -158,7 +186,7 @@ pub fn rebuild_at_next_start(dir: &Path, why: &str) -> io::Result<PathBuf> {
     note.write(dir)?;
     Ok(match &note.kind {
         QuarantineKind::Rebuilding(into) => dir.join(EVIDENCE).join(into),
-        QuarantineKind::Damaged | QuarantineKind::Differs => dir.join(EVIDENCE),
+        _ => dir.join(EVIDENCE),
     })
 }
 

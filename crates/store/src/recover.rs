@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use trellis_consensus::raft::Entry;
-use trellis_consensus::{Loaded, Member, Membership, Position, StateStore as _};
-use trellis_queue::Machine;
-use trellis_rpc::ClusterId;
+use trellis_consensus::{Loaded, Member, Membership, Payload, Position, StateStore as _};
+use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Machine, Setting};
+use trellis_rpc::{ClusterId, queue::encode_leader};
 
+use crate::folder::sync_dir;
+use crate::id_gap::id_gap;
 use crate::log::{LogEngine, alone};
 use crate::{
     OpenError, Opened, Quarantine, Store, StoreOptions, StoredIdentity, codec, is_being_rebuilt,
@@ -91,8 +93,14 @@ impl Survivor {
         self.opened.quarantined.as_deref()
     }
 
-    /// Makes it the only member of a new cluster, which has all that this node has. One write: a process
-    /// that ends before it has changed nothing.
+    /// Whether it is quarantined because it has committed entries that its cluster has lost.
+    pub fn is_ahead(&self) -> bool {
+        Quarantine::is_ahead(&self.dir)
+    }
+
+    /// Makes it the only member of a new cluster, which has all that this node has, and assigns no ID that the old
+    /// cluster may have assigned. As after a restore, it has the feature level of this release. One write: a process
+    /// that ends before it has changed nothing, and one that ends after it leaves [`Self::finish_recovery`] to do.
     ///
     /// # Errors
     ///
@@ -117,6 +125,20 @@ impl Survivor {
             members: BTreeMap::from([(me, member)]),
         };
         let entry = Entry::of_membership(position, &membership).map_err(codec::invalid)?;
+        // Nodes that join later may replay the log, so the change has to be an entry.
+        let skipped = Position {
+            index: position.index + 1,
+            ..position
+        };
+        let commands = [
+            LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL)),
+            LeaderCommand::SkipIds(id_gap(self.machine())),
+        ];
+        let payload = Payload {
+            at: self.machine().now(),
+            batches: Vec::new(),
+            leader: commands.iter().map(encode_leader).collect(),
+        };
         let cluster = ClusterId(rand::random_range(1..=u128::MAX));
         let identity = StoredIdentity {
             cluster: Some(cluster),
@@ -124,14 +146,36 @@ impl Survivor {
             takes_in: true,
             ..self.opened.identity.clone()
         };
-        let frame = entry.to_bytes();
+        let frames = [entry, Entry::of_payload(skipped, payload)].map(|entry| entry.to_bytes());
         let mut steps = vec![identity.to_step()];
-        steps.extend(alone(position, &frame));
+        steps.extend(alone(skipped, &frames));
         self.engine.write(&steps)?;
+        self.end_quarantine()?;
+        Ok(cluster)
+    }
+
+    /// Completes a [`Self::go_on_alone`] whose process ended after the write. Does nothing once the node has run.
+    ///
+    /// # Errors
+    ///
+    /// What the disk said.
+    pub fn finish_recovery(&self) -> io::Result<()> {
+        let membership = self.membership();
+        let is_last_write = membership.position.is_some_and(|position| {
+            (position.term, position.index + 1) == (self.last.term, self.last.index)
+        });
+        match is_last_write && membership.members.len() == 1 {
+            true => self.end_quarantine(),
+            false => Ok(()),
+        }
+    }
+
+    fn end_quarantine(&self) -> io::Result<()> {
         if self.opened.quarantined.is_some() {
             fs::remove_file(self.dir.join(Quarantine::NOTE))?;
+            sync_dir(&self.dir)?;
         }
-        Ok(cluster)
+        Ok(())
     }
 }
 

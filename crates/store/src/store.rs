@@ -46,10 +46,19 @@ impl Store {
     /// damaged (then it is quarantined from now on), or refused by the file system. Nothing else
     /// was changed then.
     pub fn open(dir: &Path, options: StoreOptions) -> Result<Opened, OpenError> {
+        if let Ok(Some(note)) = Quarantine::read(dir)
+            && note.kind == QuarantineKind::Ahead
+        {
+            return Err(OpenError::Quarantined {
+                dir: dir.to_owned(),
+                why: note.advice(),
+            });
+        }
         Self::open_with(dir, options, |engine| engine)
     }
 
-    /// As [`Store::open`], with the log's engine wrapped: tests put faults between.
+    /// As [`Store::open`], with the log's engine wrapped: tests put faults between. It also opens a node that is
+    /// [`QuarantineKind::Ahead`], which must not take part in its cluster.
     pub(crate) fn open_with(
         dir: &Path,
         options: StoreOptions,
@@ -141,9 +150,9 @@ fn look_for_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
     match note.kind {
         QuarantineKind::Damaged => Err(OpenError::Quarantined {
             dir: dir.to_owned(),
-            why: note.why,
+            why: note.advice(),
         }),
-        QuarantineKind::Differs => Ok(Some(note.why)),
+        QuarantineKind::Differs | QuarantineKind::Ahead => Ok(Some(note.why)),
         QuarantineKind::Rebuilding(_) => {
             let evidence = quarantine::finish(dir, &note).map_err(failed)?;
             tracing::warn!(

@@ -199,7 +199,7 @@ pub(crate) enum Command {
         /// Data directory of a stopped or quarantined node. Without this flag, the node at --addr rebuilds itself.
         #[arg(short = 'b', long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
-        /// Rebuild even if the node is the only voter and has the only copy of its jobs.
+        /// Rebuild even if the node has the only copy of its jobs: it is the only voter, or the cluster has lost them.
         #[arg(long, requires = "data_dir")]
         force: bool,
         #[command(flatten)]
@@ -712,6 +712,9 @@ pub(crate) struct LocalArgs {
     /// addresses as one line of JSON when it is ready, and deletes its data when it stops.
     #[arg(long, conflicts_with_all = ["data_dir", "base_port"])]
     pub ephemeral: bool,
+    /// Apply this project file before the cluster is reported ready, as `trellis apply` does.
+    #[arg(long, value_name = "FILE")]
+    pub apply: Option<PathBuf>,
     /// Configuration file for all nodes. The settings that `local` chooses override it.
     #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
     pub config: Option<PathBuf>,

@@ -87,6 +87,16 @@ pub(crate) fn rebuild(
             ),
         ));
     }
+    if trellis_store::Quarantine::is_ahead(folder) && !force {
+        return Err(Failure::new(
+            Exit::Failed,
+            format!(
+                "the node in {} has the only copy of jobs that the cluster has lost (docs/errors/quarantined.md); \
+                 pass --force to move them aside anyway",
+                folder.display()
+            ),
+        ));
+    }
     crate::serve::private();
     let evidence = trellis_store::rebuild(folder).map_err(storage::refused)?;
     print(&format!(

@@ -113,6 +113,7 @@ impl Gather {
                 messages: events(&all.totals),
                 times: all.times,
             })),
+            deliveries_excused: node.core().queue_metrics(|all| all.excused),
             statuses: conditions
                 .map(|(code, count)| (code.name(), count))
                 .collect(),

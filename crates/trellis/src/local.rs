@@ -2,6 +2,7 @@
 
 mod ephemeral;
 mod groups;
+mod project;
 mod shape;
 
 use std::{
@@ -58,6 +59,9 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
+    if let Some(file) = &args.apply {
+        trellis_cli::project::check(file)?;
+    }
     let mut args = args.clone();
     let _ephemeral = args
         .ephemeral
@@ -78,6 +82,7 @@ struct Local {
     group_size: usize,
     /// The JSON that an ephemeral cluster prints when it is ready.
     addresses: Option<String>,
+    project: Option<PathBuf>,
 }
 
 /// One of the nodes, whether it runs or not.
@@ -96,7 +101,7 @@ enum Happening {
     Died(usize, io::Result<ExitStatus>),
     /// A node is to be started again.
     StartAgain(usize),
-    /// All groups share their tubes, or why not.
+    /// All groups share their tubes and the project file is applied, or why not.
     Joined(Result<(), String>),
 }
 
@@ -164,6 +169,7 @@ impl Local {
                 .ephemeral
                 .then(|| ephemeral::addresses(ports, &args.data_dir).to_string()),
             nodes,
+            project: args.apply.clone(),
             restart: !args.no_restart,
             group_size: args.nodes.into(),
         })
@@ -230,9 +236,9 @@ impl Local {
                 }
                 Happening::Joined(joined) => {
                     if let Err(why) = joined {
-                        self.say(&format!("cannot connect the groups: {why}"));
+                        self.say(&why);
                         // A test that waits for the addresses must not wait forever.
-                        if self.addresses.is_some() {
+                        if self.addresses.is_some() || self.project.is_some() {
                             stop(&mut pids, &mut happenings).await;
                             return Err(Failure::new(Exit::Failed, "the cluster is incomplete"));
                         }
@@ -315,13 +321,17 @@ impl Local {
         Ok(())
     }
 
-    /// Makes the groups one, if there are several; tells when that is done.
+    /// Makes the groups one, if there are several, and applies the project file; tells when that is done.
     fn join(&self, tell: &mpsc::Sender<Happening>) {
         let tell = tell.clone();
         let first = self.nodes.iter().step_by(self.group_size);
         let first: Vec<Ports> = first.map(|node| node.ports).collect();
+        let file = self.project.clone();
         tokio::spawn(async move {
-            let joining = tokio::task::spawn_blocking(move || groups::join(&first));
+            let joining = tokio::task::spawn_blocking(move || {
+                groups::join(&first).map_err(|why| format!("cannot connect the groups: {why}"))?;
+                file.map_or(Ok(()), |file| project::apply(&file, first[0].api))
+            });
             let joined = joining.await.unwrap_or_else(|error| Err(error.to_string()));
             // Nobody listens any more when the cluster stops.
             let _ = tell.send(Happening::Joined(joined)).await;

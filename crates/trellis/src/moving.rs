@@ -5,6 +5,7 @@
 
 mod backup_file;
 mod carrier;
+mod delays;
 mod endpoint;
 mod folder;
 mod job;

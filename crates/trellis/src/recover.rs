@@ -49,10 +49,15 @@ pub(crate) fn run(
         }
         result => result.map_err(storage::refused)?,
     };
+    let unwritable = |error| {
+        let why = format!("cannot write {}: {error}", folder.display());
+        Failure::new(Exit::Disk, why)
+    };
     let previous = survivor.identity().succeeds.map(|it| it.to_string());
     if let (true, Some(previous), Some(named)) = (if_needed, previous, give_up)
         && previous.eq_ignore_ascii_case(named)
     {
+        survivor.finish_recovery().map_err(unwritable)?;
         return skip(format!("this node has already replaced cluster {previous}"));
     }
     let others = ask_others(&settings, &survivor)?;
@@ -80,10 +85,7 @@ pub(crate) fn run(
         return Err(Failure::new(Exit::Failed, why));
     }
     let name = survivor.identity().name.clone();
-    let new = survivor.go_on_alone().map_err(|error| {
-        let why = format!("cannot write {}: {error}", folder.display());
-        Failure::new(Exit::Disk, why)
-    })?;
+    let new = survivor.go_on_alone().map_err(unwritable)?;
     if as_json {
         said["recovered"] = true.into();
         said["new_cluster"] = new.to_string().into();
@@ -155,7 +157,7 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
         ));
     }
     match survivor.quarantined() {
-        Some(why) if !force => Some(format!(
+        Some(why) if !force && !survivor.is_ahead() => Some(format!(
             "this node is quarantined: {why}; recover another node, or pass --force"
         )),
         _ => None,

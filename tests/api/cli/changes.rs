@@ -20,6 +20,38 @@ fn release_1f0abf3_counts_what_a_retention_discards() {
     check_retention_prompt(&Shell::old());
 }
 
+#[test]
+fn a_shorter_history_and_dropping_ask_on_a_terminal_too() {
+    let shell = Shell::new();
+    shell.ok("queues create q --history 1d --exhausted bury");
+    shell
+        .run("queues send q --lines", numbers(3))
+        .has(0, "sent: 3");
+    shell.ok("queues purge q --yes");
+    let before = shell.get("q")["settings"].take();
+    let project = "[[queues.consumers]]\nqueue = 'q'\nhistory = '30s'";
+    fs::write(shell.path("q.toml"), project).expect("a file");
+    for (line, warning) in [
+        ("queues set q --history 30s", "up to 3 records"),
+        ("queues set q --history off", "up to 3 records"),
+        ("apply -f q.toml", "up to 3 records"),
+        ("queues set q --exhausted drop", "discarded instead of kept"),
+    ] {
+        on_terminal(&shell, line, "n\n")
+            .has(1, warning)
+            .has(1, "[y/N]");
+        assert_eq!(shell.get("q")["settings"], before);
+    }
+    assert_eq!(shell.ok("queues set q --history 1h").err, "");
+}
+
+fn on_terminal(shell: &Shell, line: &str, reply: &str) -> Outcome {
+    let line = format!("{} {line}", binary().display());
+    let mut script = shell.command(Path::new("script"), reply.as_bytes());
+    let child = script.args(["-qec", &line, "/dev/null"]).spawn();
+    Outcome::of(child.expect("script(1)"))
+}
+
 fn check_retention_prompt(shell: &Shell) {
     shell.ok("queues create q");
     shell
@@ -35,28 +67,18 @@ fn check_retention_prompt(shell: &Shell) {
             .json();
         (seen["discards"] == 50).then_some(()).ok_or(seen)
     });
-    let on_terminal = |line: &str, reply: &str| {
-        let line = format!("{} {line}", binary().display());
-        let mut script = shell.command(Path::new("script"), reply.as_bytes());
-        Outcome::of(
-            script
-                .args(["-qec", &line, "/dev/null"])
-                .spawn()
-                .expect("script(1)"),
-        )
-    };
     fs::write(
         shell.path("q.toml"),
         "[[queues.consumers]]\nqueue = 'q'\nretention_s = 1",
     )
     .expect("a file");
     for line in ["queues set q --retention 1", "apply -f q.toml"] {
-        on_terminal(line, "n\n")
+        on_terminal(shell, line, "n\n")
             .has(1, "50 messages")
             .has(1, "[y/N]");
         assert_eq!(shell.get("q")["settings"]["retention_s"], 86_400);
     }
-    on_terminal("queues set q --retention 59", "y\n").has(0, "retention_s 86400 -> 59");
+    on_terminal(shell, "queues set q --retention 59", "y\n").has(0, "retention_s 86400 -> 59");
     shell
         .ok("apply -f q.toml")
         .has(0, "50 messages")

@@ -138,3 +138,35 @@ fn ephemeral_clusters_run_side_by_side_and_leave_nothing() {
         assert!(!directory.exists());
     }
 }
+
+#[test]
+fn a_local_cluster_has_the_declared_queues_when_it_is_ready() {
+    let shell = Shell::new();
+    let declare = |rest: &str| {
+        let project = format!("[[queues.sqs]]\nqueue = 'q'\n{rest}");
+        fs::write(shell.path("p.toml"), project).expect("a file");
+    };
+    // The first error shows without a cluster, the second only with one.
+    for rest in ["DelaySeconds = 901", "dead_letter_queue = 'q'"] {
+        declare(rest);
+        let refused = shell.run("local --ephemeral --apply p.toml", "");
+        assert!(
+            refused.code > Some(0) && refused.out.is_empty(),
+            "{refused:?}"
+        );
+        assert!(refused.err.contains("p.toml: line 3"), "{refused:?}");
+    }
+    declare("DelaySeconds = 9");
+    let mut cluster = shell.spawn("local --ephemeral --apply p.toml");
+    let mut line = String::new();
+    let output = cluster.0.stdout.as_mut().expect("a pipe");
+    BufReader::new(output).read_line(&mut line).expect("a line");
+    let addresses: Value = serde_json::from_str(&line).expect("JSON");
+    let api = addresses["api"].as_str().expect("an address");
+    let queue = shell
+        .ok(&format!("queues show q --json --api {api}"))
+        .json();
+    assert_eq!(queue["queue"]["sqs"]["delay_s"], 9);
+    kill_process(Pid::from_child(&cluster.0), Signal::TERM).expect("it runs");
+    assert!(cluster.0.wait().expect("it ends").success());
+}

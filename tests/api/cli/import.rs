@@ -311,3 +311,26 @@ fn limited_tokens_can_plan_and_never_import_into_another_cluster() {
     run(&owner, &import).has(0, "absent");
     assert_eq!(drill.get("q")["ready"], 2);
 }
+
+#[test]
+fn delayed_messages_of_a_key_become_due_in_order() {
+    let (source, target) = (Shell::new(), Shell::new());
+    source.ok("queues create q --per-key-ordered");
+    source
+        .run("queues send q --lines --key k --delay 1h", numbers(2_500))
+        .has(0, "sent");
+    target.ok(&import_line(&source, &target));
+    // This list is sorted by due time.
+    let (mut bodies, mut cursor) = (Vec::new(), Some(String::new()));
+    while let Some(after) = cursor {
+        let page = target.get(&format!("q/messages?state=delayed&limit=100{after}"));
+        let messages = page["messages"].as_array().expect("messages");
+        bodies.extend(
+            messages
+                .iter()
+                .map(|it| it["body"].as_u64().expect("a number")),
+        );
+        cursor = page["next"].as_str().map(|next| format!("&cursor={next}"));
+    }
+    assert_eq!(bodies, (1..=2_500).collect::<Vec<_>>());
+}

@@ -68,3 +68,28 @@ fn a_refusal_by_the_cluster_names_its_line_in_a_dry_run_too() {
         assert_eq!(shell.get("q")["code"], "queue_not_found");
     }
 }
+
+#[test]
+fn an_sqs_queue_is_applied_exactly_once() {
+    let shell = Shell::new();
+    shell.ok("queues create q.fifo");
+    for rest in [
+        "",
+        "DelaySeconds = 5",
+        "VisibilityTimeout = 0",
+        "VisibilityTimeout = '1'",
+        "ContentBasedDeduplication = true",
+    ] {
+        let apply = || {
+            shell.run(
+                "apply -f -",
+                format!("[[queues.sqs]]\nqueue = 'q.fifo'\n{rest}"),
+            )
+        };
+        apply().has(0, "\n1 changed");
+        apply().has(0, "\n0 changed");
+    }
+    let queue = shell.get("q.fifo");
+    assert_eq!(queue["settings"]["per_key"]["ordered"], true);
+    assert_eq!(queue["sqs"]["delay_s"], 5);
+}

@@ -64,11 +64,12 @@ fn a_worker_that_crashes_costs_an_attempt_and_its_node_does_not() {
         queue.reaches("/queue/in_flight", 0);
         assert_eq!(queue.stat("/queue/ready"), 1, "{}", queue.name);
     }
-    // The whole group is down, which stays a fault for longer than the loss of one node.
-    for _ in 0..4 {
+    // The group stays down. That excuses no later delivery, because the group has no workers.
+    wait_for("a counted timeout during the outage", || {
         let terms = json!({"timeout_s": 2, "wait_s": 20});
         user(&cluster, 0).does("POST", "/queues/lease/pull", terms);
         queues[2].reaches("/queue/in_flight", 0);
-        assert_eq!(queues[2].stat("/queue/ready"), 1);
-    }
+        let dropped = queues[2].stat("/totals/dropped");
+        (dropped == 2).then_some(()).ok_or(dropped)
+    });
 }

@@ -106,7 +106,9 @@ impl Invariant {
             Self::M5 => {
                 "a webhook outage costs no retries, and only the current consumer is served"
             }
-            Self::M6 => "delays, leases and retention never end early",
+            Self::M6 => {
+                "delays, leases and retention never end early, and no message outlives its retention"
+            }
             Self::M7 => "a message body is delivered unaltered",
             Self::M8 => "on a healthy cluster, a consumer's failure, timeout or crash counts",
             Self::M9 => "every queue drains and every deletion finishes once the faults are over",

@@ -142,6 +142,25 @@ impl Cluster {
         Ok(self.nodes[node].start()?)
     }
 
+    pub(super) fn has_ended(&mut self, node: usize) -> bool {
+        !self.nodes[node].is_alive()
+    }
+
+    /// Runs an offline command on a node's data directory, and returns its output.
+    pub(super) fn run(&self, node: usize, words: &[&str]) -> Result<String> {
+        let launch = &self.nodes[node].launch;
+        let mut command = launch.command();
+        let output = command
+            .args(words)
+            .arg("--data-dir")
+            .arg(&launch.data_dir)
+            .output()?;
+        if !output.status.success() {
+            bail!("{words:?}: {output:?}");
+        }
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
     /// SIGKILL, SIGSTOP, SIGCONT …
     pub(super) fn signal(&self, node: usize, signal: Signal) {
         // It may have ended by itself.

@@ -3,6 +3,7 @@
 mod account;
 mod backups;
 mod cluster;
+mod damage;
 mod full;
 mod hanging;
 mod power;
@@ -153,6 +154,12 @@ const STORIES: &[Story] = &[
         broken: false,
         what: "a write of a node's log is lost or lands elsewhere: it is out, never silently wrong",
         tell: wrong::lost_write,
+    },
+    Story {
+        name: "damaged-files",
+        broken: false,
+        what: "each kind of file of one node is truncated, zeroed at its end, removed or rolled back while another node lags",
+        tell: damage::minority,
     },
     Story {
         name: "backup-cut",

@@ -22,7 +22,7 @@ pub(super) const CONSUMER: &str = "consumer";
 const CONSUMER_KEYS: [&str; 5] = ["kind", "url", "outage_grace_s", "headers", "id_prefix"];
 
 /// Validates the table of `queue`. Values get the form in which the API returns them, so that they can be compared.
-pub(super) fn normalize(queue: &str, entry: &mut Entry) -> Result<(), Failure> {
+pub(super) fn normalize(section: &str, queue: &str, entry: &mut Entry) -> Result<(), Failure> {
     let settings = setting_names();
     let known: Vec<_> = ["queue"]
         .into_iter()
@@ -35,7 +35,7 @@ pub(super) fn normalize(queue: &str, entry: &mut Entry) -> Result<(), Failure> {
             entry.rename(alias, name)?;
         }
     }
-    entry.check_keys("queues.consumers", &known)?;
+    entry.check_keys(section, &known)?;
     let Entry { fields, origin } = entry;
     let mut consumer = Map::new();
     for (key, value) in std::mem::take(fields) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
+use serde_json::{Map, json};
 use toml::de::DeTable;
 use trellis_api::{
     fields::parse_queue,
@@ -17,6 +17,7 @@ use crate::{
     decode::decode,
     exit::{Exit, Failure},
     preflight::parse_body,
+    sqs_attributes::{self, SQS},
 };
 
 /// The desired state, with the API's field names.
@@ -91,7 +92,7 @@ impl Project {
     }
 
     fn read_sections(&mut self, source: &Source<'_>, table: &DeTable<'_>) -> Result<(), Failure> {
-        let (mut producers, mut consumers) = (Vec::new(), Vec::new());
+        let (mut producers, mut consumers, mut sqs) = (Vec::new(), Vec::new(), Vec::new());
         for (key, value) in table {
             let name: &str = key.get_ref();
             match name {
@@ -106,9 +107,10 @@ impl Project {
                                 source.entries(producer, value)?,
                             )),
                             "consumers" => consumers = source.entries("queues.consumers", value)?,
+                            "sqs" => sqs = source.entries("queues.sqs", value)?,
                             _ => {
                                 let reason = format!(
-                                    "unknown key {name:?} in [queues]; expected producers or consumers"
+                                    "unknown key {name:?} in [queues]; expected producers, consumers or sqs"
                                 );
                                 return Err(source.invalid(key.span().start, reason));
                             }
@@ -125,6 +127,9 @@ impl Project {
         }
         for entry in consumers {
             self.add_consumer(entry)?;
+        }
+        for entry in sqs {
+            self.add_sqs_queue(entry)?;
         }
         for (section, key, entries) in producers {
             for mut entry in entries {
@@ -149,6 +154,7 @@ impl Project {
             "schedule" | "cron" => "schedules",
             "consumer" | "webhook" | "queue" => "queues.consumers",
             "producer" => "queues.producers",
+            "sq" => "queues.sqs",
             _ => return,
         };
         self.warnings.push(format!(
@@ -172,9 +178,39 @@ impl Project {
                 .invalid("queue", format!("the queue {name:?} has two consumers")));
         }
         self.ignore_keys(&mut entry, CONSUMER_IGNORED);
-        consumer::normalize(&name, &mut entry)?;
+        consumer::normalize("queues.consumers", &name, &mut entry)?;
         self.queues.insert(name, entry);
         Ok(())
+    }
+
+    /// Keys that begin with a capital are SQS attributes. The others are those of a consumer.
+    fn add_sqs_queue(&mut self, mut entry: Entry) -> Result<(), Failure> {
+        let name = take_queue_name(&mut entry, "queue")?;
+        if self.queues.contains_key(&name) {
+            let reason = format!(
+                "the queue {name:?} is declared twice; [[queues.sqs]] takes all its settings"
+            );
+            return Err(entry.origin.invalid("queue", reason));
+        }
+        let (attributes, others): (Map<_, _>, _) = std::mem::take(&mut entry.fields)
+            .into_iter()
+            .partition(|(key, _)| key.starts_with(char::is_uppercase));
+        entry.fields = others;
+        consumer::normalize("queues.sqs", &name, &mut entry)?;
+        entry.fields.insert(SQS.to_owned(), json!({}));
+        for (key, value) in attributes {
+            sqs_attributes::translate(&name, &key, &value)
+                .and_then(|more| sqs_attributes::merge(&mut entry.fields, &key, more))
+                .map_err(|reason| entry.origin.invalid(&key, reason))?;
+        }
+        self.queues.insert(name, entry);
+        Ok(())
+    }
+
+    /// Whether `name` is the dead-letter queue of an SQS queue.
+    pub(super) fn has_sqs_source(&self, name: &str) -> bool {
+        let mut all = self.queues.values().map(|entry| &entry.fields);
+        all.any(|it| it.contains_key(SQS) && it.get("dead_letter_queue") == Some(&json!(name)))
     }
 
     fn add_schedule(&mut self, mut entry: Entry) -> Result<(), Failure> {
@@ -279,6 +315,24 @@ body = { kind = "daily" }
         let ignored: Vec<_> = project.ignored.keys().collect();
         assert_eq!(ignored, ["binding", "max_batch_size", "name"]);
         assert_eq!(project.warnings, [""; 0]);
+    }
+
+    #[test]
+    fn an_sqs_queue_takes_attributes_beside_settings() {
+        let text = "[[queues.sqs]]\nqueue = 'q.fifo'\nVisibilityTimeout = 60\nContentBasedDeduplication = true\n\
+            history = '1d'\nRedrivePolicy = { deadLetterTargetArn = 'dead.fifo', maxReceiveCount = 5 }";
+        let project = read(text).expect("a project");
+        let expected = json!({
+            "processing_timeout_s": 60, "history_s": 86_400, "dead_letter_queue": "dead.fifo", "max_retries": 4,
+            "sqs": {"zero_visibility": false, "content_dedup": true},
+        });
+        assert_eq!(fields(&project.queues)["q.fifo"], expected);
+        assert!(project.has_sqs_source("dead.fifo"));
+        let error = read(format!("{text}\nmax_retries = 1")).expect_err("a contradiction");
+        assert!(
+            error.contains("line 6: max_retries is set twice"),
+            "{error}"
+        );
     }
 
     #[test]

@@ -135,6 +135,11 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Validates all of a project file that can be checked without a cluster.
+pub fn check(path: &Path) -> Result<(), Failure> {
+    Project::read(&path.display().to_string(), &read(path)?, None).map(drop)
+}
+
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let invalid = |reason: &dyn std::fmt::Display| {
         Failure::new(

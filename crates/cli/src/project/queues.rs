@@ -18,7 +18,7 @@ use crate::{
     client::{Client, ClientError, queue_name},
     exit::Failure,
     output::notice,
-    preflight::{Impact, dead_letter_order, parse_change, preview},
+    preflight::{Impact, all_settings, dead_letter_order, parse_change, preview},
 };
 
 /// Validates the change of each queue, including dead-letter queues that the file only mentions. Returns the steps in
@@ -43,7 +43,7 @@ pub(super) fn plan(
     for name in order {
         let (step, impact) = plan_queue(client, project, &name, dry_run)
             .map_err(|error| locate(project, &name, error))?;
-        warnings.extend(impact.and_then(|impact| impact.warning(&name)));
+        warnings.extend(impact.iter().flat_map(|impact| impact.warnings(&name)));
         steps.push(step);
     }
     Ok((steps, warnings))
@@ -99,7 +99,7 @@ fn locate(project: &Project, name: &str, error: ClientError) -> Failure {
 
 /// A queue in the form of [`Project::queues`]; null for a plain tube.
 fn file_form(queue: Queue) -> Value {
-    let mut settings = json!(queue.settings);
+    let mut settings = all_settings(&queue);
     if let Value::Object(fields) = &mut settings {
         let consumer = queue.consumer.unwrap_or_default();
         let mut shown = json!(consumer);
@@ -129,7 +129,9 @@ fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, Cli
         .get("concurrency")
         .filter(|it| it.is_number())
         .cloned();
-    settings.retain(|key, _| step.settings.contains_key(key));
+    // The conversion to an SQS queue changes the settings that a request omits.
+    let sends_all = step.settings.contains_key("sqs");
+    settings.retain(|key, _| step.settings.contains_key(key) || (sends_all && key != CONSUMER));
     let mut consumer = settings.remove(CONSUMER);
     // Otherwise, adding or removing a webhook could change the limit that the file declares.
     if let (Some(consumer), Some(concurrency)) = (&mut consumer, concurrency) {
@@ -149,6 +151,7 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
         if !project.queues.contains_key(&step.name) {
             // An implicit dead-letter queue keeps messages that fail again.
             settings.exhausted = Some(Exhausted::Bury);
+            settings.sqs = project.has_sqs_source(&step.name).then(Default::default);
         }
         match client.create_queue(&step.name, settings) {
             Ok(_) => is_set = true,

@@ -6,7 +6,10 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::consumer::CONSUMER;
-use crate::output::{one_line, setting_change, value_text};
+use crate::{
+    output::{one_line, setting_change, value_text},
+    sqs_attributes::SQS,
+};
 
 /// A planned change, in the form that `--json` prints.
 #[derive(Debug, Serialize)]
@@ -45,7 +48,8 @@ pub(super) enum Change {
 fn differs(key: &str, desired: &Value, current: &Value) -> bool {
     match (key, desired) {
         // The omitted parts of these keep their values. Everything else is replaced as a whole.
-        ("per_key" | CONSUMER, Value::Object(parts)) => {
+        (SQS, _) if current.is_null() => true,
+        ("per_key" | CONSUMER | SQS, Value::Object(parts)) => {
             parts.iter().any(|(name, part)| *part != current[name])
         }
         _ => desired != current,

@@ -7,7 +7,8 @@ use trellis_api::{
     Code, Operation as _,
     queues::{ProposedChange, Queue},
     routes::{DeleteQueue, PatchQueue},
-    settings::{ChangedSettings, Exhausted, Settings},
+    settings::{ChangedSettings, Exhausted},
+    sqs::SqsSettings,
 };
 
 use super::{
@@ -20,7 +21,8 @@ use crate::{
     confirm::{ConfirmArgs, accept_loss, confirmed},
     exit::{Exit, Failure},
     output::{print, setting_change, value_text},
-    preflight::{Impact, dead_letter_order, preview},
+    preflight::{Impact, all_settings, dead_letter_order, preview},
+    sqs_attributes::SQS,
 };
 
 /// `trellis queues create`
@@ -92,8 +94,8 @@ struct Plan<'a> {
 
 struct Planned {
     name: String,
-    /// The current settings; `None` if it is not a queue yet.
-    before: Option<Settings>,
+    /// The current settings; null if it is not a queue yet.
+    before: Value,
     impact: Impact,
 }
 
@@ -106,7 +108,7 @@ impl<'a> Plan<'a> {
     ) -> Result<Self, Failure> {
         let (only_new, dry_run) = (mode == Mode::Create, mode == Mode::Set { dry_run: true });
         let change = ProposedChange {
-            settings: args.changes()?,
+            settings: args.changes(names)?,
             consumer: None,
         };
         let (mut planned, mut queues, mut dead_letter_queue) = (BTreeMap::new(), Vec::new(), None);
@@ -119,8 +121,12 @@ impl<'a> Plan<'a> {
             dead_letter_queue = Some(name.as_str());
         }
         for name in names {
-            let before = client.settings(name)?;
-            if only_new && before.is_some() {
+            let before = client
+                .queue(name)?
+                .as_ref()
+                .map(all_settings)
+                .unwrap_or_default();
+            if only_new && !before.is_null() {
                 return Err(exists(name));
             }
             let impact = preview(client, name, &change, dry_run)?;
@@ -148,7 +154,7 @@ impl<'a> Plan<'a> {
         let warnings = self
             .queues
             .iter()
-            .filter_map(|queue| queue.impact.warning(&queue.name));
+            .flat_map(|queue| queue.impact.warnings(&queue.name));
         accept_loss(&warnings.collect::<Vec<_>>(), confirm)?;
         if confirm.dry_run {
             self.show(common);
@@ -167,9 +173,13 @@ impl<'a> Plan<'a> {
             if let Some(name) = created {
                 print(&format!("{name}: created\n"));
             }
-            let after = response.parse()?.settings;
-            let summary = after.as_ref().map(retry_summary).unwrap_or_default();
-            let (name, change) = (&queue.name, self.describe(queue, &json!(after)));
+            let after = response.parse()?;
+            let summary = after
+                .settings
+                .as_ref()
+                .map(retry_summary)
+                .unwrap_or_default();
+            let (name, change) = (&queue.name, self.describe(queue, &all_settings(&after)));
             print(&format!("{name}: {change}\n{name}: {summary}\n"));
         }
         Ok(())
@@ -190,6 +200,7 @@ impl<'a> Plan<'a> {
                 "before": queue.before,
                 "changes": requested,
                 "discards": queue.impact.discards,
+                "discards_history": queue.impact.discards_history,
             });
             print(&match common.json {
                 true => format!("{report}\n"),
@@ -204,8 +215,8 @@ impl<'a> Plan<'a> {
 
     /// `created: max_retries 5`, `changed: max_retries 3 -> 5` or `unchanged`.
     fn describe(&self, queue: &Planned, after: &Value) -> String {
-        let (requested, is_new) = (json!(self.changes), queue.before.is_none());
-        let before = json!(queue.before);
+        let (requested, is_new) = (json!(self.changes), queue.before.is_null());
+        let before = &queue.before;
         let mut changes = Vec::new();
         let mut compare = |name: &str, old: &Value, new: &Value| {
             if is_new {
@@ -223,6 +234,9 @@ impl<'a> Plan<'a> {
                 None => compare(name, old, new),
             }
         }
+        if self.changes.sqs.is_some() && before[SQS].is_null() {
+            changes.insert(0, "for SQS clients".to_owned());
+        }
         match (is_new, changes.is_empty()) {
             (true, true) => "created".to_owned(),
             (true, false) => format!("created: {}", changes.join(", ")),
@@ -238,6 +252,7 @@ impl<'a> Plan<'a> {
         };
         let settings = ChangedSettings {
             exhausted: Some(Exhausted::Bury),
+            sqs: self.changes.sqs.map(|_| SqsSettings::default()),
             ..ChangedSettings::default()
         };
         match self.client.create_queue(name, settings) {
@@ -248,7 +263,7 @@ impl<'a> Plan<'a> {
     }
 
     fn write(&self, queue: &Planned) -> Result<Response<Queue>, ClientError> {
-        if queue.before.is_none() {
+        if queue.before.is_null() {
             match self.client.create_queue(&queue.name, self.changes.clone()) {
                 // Another client has created it since the check.
                 Err(error) if error.is(Code::Conflict) && !self.only_new => {}

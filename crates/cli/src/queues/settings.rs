@@ -10,6 +10,8 @@ use trellis_api::{
 use crate::{
     client::ClientError,
     output::{duration, json::plain_text},
+    preflight::parse_body,
+    sqs_attributes,
     units::{Limit, age, bytes, history, limit, rate, seconds, size},
 };
 
@@ -82,6 +84,18 @@ pub struct SettingsArgs {
     /// Maximum size of the history; the oldest part is deleted first. Default: 1GiB.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     history_bytes: Option<u64>,
+    /// Make it a queue for SQS clients: unlimited retries without a delay, and FIFO order if its name ends with .fifo.
+    /// A new queue also gets the retention of SQS, 4 days.
+    #[arg(long)]
+    sqs: bool,
+    /// Set an SQS attribute, such as VisibilityTimeout=60. Implies --sqs. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
+    sqs_attribute: Vec<(String, String)>,
+}
+
+fn attribute(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Values of `--exhausted`.
@@ -94,8 +108,25 @@ enum Exhausted {
 }
 
 impl SettingsArgs {
-    /// The settings that the flags specify.
-    pub(super) fn changes(&self) -> Result<ChangedSettings, ClientError> {
+    /// The settings that the flags specify for these queues.
+    pub(super) fn changes(&self, queues: &[String]) -> Result<ChangedSettings, ClientError> {
+        let mut settings = json!(self.own_changes()?)
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
+        for (name, value) in &self.sqs_attribute {
+            let invalid = |detail| Problem::malformed("sqs", detail);
+            let translate = |queue: &String| sqs_attributes::translate(queue, name, &json!(value));
+            // Each queue is checked, but the result is the same for all.
+            let translated: Result<Vec<_>, _> = queues.iter().map(translate).collect();
+            let translated = translated.map_err(invalid)?.pop().unwrap_or_default();
+            sqs_attributes::merge(&mut settings, name, translated).map_err(invalid)?;
+        }
+        parse_body(&Value::from(settings).to_string())
+    }
+
+    /// Without the SQS attributes.
+    fn own_changes(&self) -> Result<ChangedSettings, ClientError> {
         let Self {
             max_retries,
             retry_delay,
@@ -117,6 +148,8 @@ impl SettingsArgs {
             closed,
             history,
             history_bytes,
+            sqs,
+            ref sqs_attribute,
         } = *self;
         let per_key = match (per_key_concurrency, per_key_ordered, per_key_fair) {
             (None, None, None) => None,
@@ -149,6 +182,7 @@ impl SettingsArgs {
             closed,
             history_s: history,
             history_bytes: history_bytes.map(Some),
+            sqs: (sqs || !sqs_attribute.is_empty()).then(Default::default),
         })
     }
 }
@@ -255,7 +289,7 @@ mod tests {
     fn only_specified_settings_change() {
         let changes = |line: &str| {
             let line = Line::try_parse_from(format!("set {line}").split_whitespace());
-            let changes = line.expect("valid arguments").settings.changes();
+            let changes = line.expect("valid arguments").settings.changes(&[]);
             json!(changes.expect("valid settings")).to_string()
         };
         assert_eq!(changes(""), "{}");

@@ -24,6 +24,7 @@ use crate::{
     StateStore, TooNew, Transport, VoterClock,
     acks::Acks,
     clocks::Clocks,
+    committed::CommitGuard,
     raft::{Addresses, Applied, LeaderId, Network, Responder, StateMachine, TypeConfig, VoteOf},
     reads::Reads,
     too_new,
@@ -89,6 +90,12 @@ impl Consensus {
             state.log_flushed(last.index);
         }
 
+        let committed = log
+            .read_committed()
+            .await
+            .map_err(|error| storage(&error))?;
+        let committed = committed.max(at_rest.applied.map(Into::into));
+
         let applied = machine.applied();
         let clocks = Arc::new(Clocks::default());
         let acks = Arc::new(Acks::default());
@@ -115,10 +122,14 @@ impl Consensus {
             }
             too_new = too_new::met(applied.too_new.subscribe()) => return Err(too_new.into()),
         };
+        let guard = CommitGuard {
+            raft: raft.clone(),
+            store: state.clone(),
+            at_start: committed,
+        };
         let front = Front::new(
             me,
-            raft.clone(),
-            state.clone(),
+            guard,
             clocks.clone(),
             distrusted.clone(),
             applied.clone(),

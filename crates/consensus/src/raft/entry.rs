@@ -49,6 +49,11 @@ impl Entry {
         Ok(Self::new(position.into(), payload))
     }
 
+    /// An entry of commands.
+    pub fn of_payload(position: Position, payload: Payload) -> Self {
+        Self::new(position.into(), EntryPayload::Normal(payload))
+    }
+
     /// Where it stands.
     pub fn position(&self) -> Position {
         self.log_id.into()

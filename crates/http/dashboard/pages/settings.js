@@ -109,7 +109,7 @@ function Managed({ name, version, settings, again }) {
     event.preventDefault();
     try {
       const discarded = json.retention_s && !isConfirmed ? await retentionWarning(name, json.retention_s) : '';
-      const warning = isConfirmed ? '' : `${discarded} ${historyWarning(base.form, form)}`.trim();
+      const warning = isConfirmed ? '' : [discarded, historyWarning(base.form, form), droppingWarning(base.form, form)].filter(Boolean).join(' ');
       setLoss(warning);
       if (warning) return;
       const headers = { 'if-match': `"${base.version}"` };
@@ -257,6 +257,16 @@ function historyWarning(from, to) {
     size(to) < size(from) && `the oldest records beyond ${bytes(size(to))}`,
   ].filter(Boolean);
   return parts.length ? `Reducing history deletes ${parts.join(', and ')}.` : '';
+}
+
+/**
+ * A warning if the queue begins to discard the messages that fail; otherwise empty.
+ * @param {Form} from
+ * @param {Form} to
+ */
+function droppingWarning(from, to) {
+  const drops = (/** @type {Form} */ form) => form.max_retries !== '' && !form.dead_letter_queue && form.exhausted === 'drop';
+  return drops(to) && !drops(from) ? 'Messages that exhaust their retries will be discarded instead of kept.' : '';
 }
 
 /** @param {{count: number}} props */

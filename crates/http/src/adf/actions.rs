@@ -61,6 +61,7 @@ pub(super) async fn push(
             imported: None,
             trailer_bytes: 0,
             in_turn: false,
+            ttr: None,
         }
     });
     let send = Send {

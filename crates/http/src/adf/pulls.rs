@@ -125,7 +125,7 @@ impl Adf {
         let Some(came) = self.wait(caller, &request.queue).await.map_err(problem)? else {
             return Err(format!("the queue {} is empty", request.queue));
         };
-        let guard = LeaseGuard::new(&self.local, true);
+        let guard = LeaseGuard::new(&self.local, &request.queue, true);
         let pulled = Pulled {
             queue: request.queue.clone(),
             job: came.message.job.0,
@@ -133,7 +133,7 @@ impl Adf {
         };
         let body: Result<_, String> = async {
             let bytes = came.body.bytes() as usize;
-            let permit = self.local.reserve_memory(request.queue.as_str(), bytes);
+            let permit = self.local.reserve_delivery_memory(&request.queue, bytes);
             let permit = permit.await.map_err(problem)?;
             self.note(request, &pulled).await?;
             Ok((read_body(came.body).await.map_err(problem)?, permit))

@@ -379,7 +379,7 @@ impl Connection {
                     let room = self
                         .adf
                         .local
-                        .reserve_memory(request.queue.as_str(), came.body.bytes() as usize)
+                        .reserve_delivery_memory(&request.queue, came.body.bytes() as usize)
                         .await;
                     let body = match &room {
                         Ok(_) => read_body(came.body).await,

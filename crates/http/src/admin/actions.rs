@@ -222,7 +222,7 @@ pub(crate) fn starting(view: &View) -> Response {
     match view.quarantine_reason() {
         Some(why) => error_response(
             StatusCode::SERVICE_UNAVAILABLE,
-            &format!("the node is quarantined: {why}; repair it with `trellis rebuild`"),
+            &format!("the node is quarantined: {why}"),
             false,
         ),
         None => error_response(

@@ -39,6 +39,8 @@ pub struct Metrics {
     pub queues: Vec<QueueMetrics>,
     /// The same for all queues together, since this node started.
     pub all_queues: Option<QueueMetrics>,
+    /// The deliveries of all queues that a fault has excused since startup.
+    pub deliveries_excused: u64,
     /// The number of all queues and tubes, by status code.
     pub statuses: Vec<(String, u64)>,
 }
@@ -252,7 +254,10 @@ impl Metrics {
                 .encode_family(&[("event", *event)])?
                 .encode_counter::<NoLabelSet, _, u64>(count, None)?;
         }
-        Ok(())
+        let help = "Deliveries that cost no attempt because a fault of the cluster may have ended them, since startup";
+        encoder
+            .encode_descriptor("deliveries_excused", help, None, MetricType::Counter)?
+            .encode_counter::<NoLabelSet, _, u64>(&self.deliveries_excused, None)
     }
 
     fn encode_times(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
@@ -438,6 +443,7 @@ mod tests {
                 failed: 13,
             }],
             all_queues: None,
+            deliveries_excused: 0,
             queues: vec![QueueMetrics {
                 times: Times::default(),
                 name: "mail".into(),

@@ -57,10 +57,7 @@ pub(crate) async fn readyz(State(view): State<View>, Query(query): Query<ProbeQu
             .map(|why| Check {
                 name: "quarantine",
                 ok: false,
-                found: format!(
-                    "quarantined: {why}; `trellis rebuild` moves the damaged files aside and copies the data from \
-                     the other nodes"
-                ),
+                found: format!("quarantined: {why}"),
             })
             .into_iter()
             .collect();

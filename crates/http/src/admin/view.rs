@@ -20,7 +20,7 @@ pub struct View {
     pub name: String,
     /// Set once the node has started.
     pub members: Arc<OnceLock<Members>>,
-    /// Why the node is quarantined, if it is.
+    /// Why the node is quarantined and what to do about it, if it is.
     pub quarantined: watch::Receiver<Option<String>>,
     /// Operations that the binary implements.
     pub actions: Arc<dyn Actions>,

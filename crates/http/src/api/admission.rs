@@ -196,11 +196,11 @@ pub(crate) async fn admit(
     next: Next,
 ) -> Response {
     let headers = request.headers();
-    let caller = admission
-        .0
-        .authenticator
-        .authenticate(client.address, headers)
-        .await;
+    let authenticator = &admission.0.authenticator;
+    let caller = authenticator.authenticate(client.address, headers).await;
+    if caller.is_err() {
+        authenticator.report_unverified(request.method(), request.uri().path());
+    }
     let caller = match caller.and_then(|caller| admission.check_caller(caller, &client, headers)) {
         Ok(caller) => caller,
         Err(problem) => return refuse_unread(problem, headers),

@@ -149,10 +149,13 @@ impl Drop for Asked {
                 })
                 .collect();
             if !items.is_empty() {
-                let settle = Settle { tube: queue, items };
+                let settle = Settle {
+                    tube: queue.clone(),
+                    items,
+                };
                 // Otherwise they return when their leases expire, which is no fault of a worker.
                 if core.ask(Command::Settle(Box::new(settle))).await.is_err() {
-                    core.report_incident();
+                    core.report_queue_incident(&queue);
                 }
             }
         });

@@ -1,22 +1,36 @@
-//! Faults that only this node can see. Leaders learn of them through a counter (docs/adr/0015).
+//! Collects this node's [incidents](crate::incidents).
 
 use std::sync::atomic::Ordering;
 
+use trellis_types::TubeName;
+
 use super::{Core, Inner};
+use crate::incidents::IncidentReport;
 
 impl Core {
-    /// Reports that this node may have kept a message from its worker, or a worker from settling one.
+    /// Reports that this node may have kept a message of any queue from its worker, or a worker from settling one.
     pub fn report_incident(&self) {
-        self.0.incidents.fetch_add(1, Ordering::Relaxed);
+        self.0.incidents.lock().add();
+    }
+
+    /// As [`Self::report_incident`], for the deliveries of one queue, which may belong to another group.
+    pub fn report_queue_incident(&self, queue: &TubeName) {
+        self.0.incidents.lock().add_for(queue.clone());
     }
 }
 
 impl Inner {
-    /// A number that changes with each incident. Each stage of a shutdown is one.
-    pub(crate) fn incidents(&self) -> u64 {
-        self.incidents.load(Ordering::Relaxed)
-            + self.origin.lock().undelivered_leases
-            + u64::from(self.shedding.load(Ordering::Acquire))
-            + u64::from(self.is_stopping())
+    /// Each stage of a shutdown counts as an incident, too.
+    pub(crate) fn incidents(&self) -> IncidentReport {
+        let undelivered = std::mem::take(&mut self.origin.lock().undelivered_leases);
+        let mut incidents = self.incidents.lock();
+        undelivered
+            .into_iter()
+            .for_each(|queue| incidents.add_for(queue));
+        let mut report = incidents.report();
+        drop(incidents);
+        report.total +=
+            u64::from(self.shedding.load(Ordering::Acquire)) + u64::from(self.is_stopping());
+        report
     }
 }

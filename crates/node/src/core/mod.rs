@@ -15,7 +15,7 @@ use std::{
     io,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -107,7 +107,7 @@ pub(crate) struct Inner {
     pub(crate) first_level: AtomicU32,
     pub(crate) started: Instant,
     /// See [`Core::report_incident`].
-    incidents: AtomicU64,
+    incidents: Mutex<crate::incidents::Incidents>,
     pub(crate) discards: Mutex<discards::DiscardLog>,
     pub(crate) queue_metrics: Mutex<QueueMetrics>,
     running: OnceLock<Running>,
@@ -166,7 +166,7 @@ impl Core {
             room: Room::default(),
             first_level: AtomicU32::new(0),
             started: crate::now(),
-            incidents: AtomicU64::new(0),
+            incidents: Mutex::default(),
             discards: Mutex::default(),
             queue_metrics: Mutex::default(),
             running: OnceLock::new(),

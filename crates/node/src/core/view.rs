@@ -110,10 +110,12 @@ impl CoreView for Core {
 
     fn probe_reply(&self) -> pb::ProbeReply {
         let origin = self.origin().unwrap_or_default();
+        let incidents = self.0.incidents();
         pb::ProbeReply {
             node: origin.node.0,
             run: origin.run.0,
-            incidents: self.0.incidents(),
+            incidents: incidents.total,
+            queue_incidents: incidents.queues,
         }
     }
 

@@ -33,8 +33,8 @@ pub(crate) use admin::{Order, overview, submit_change};
 pub(crate) use client::{Event, RECONNECT, Routing, connect, let_go_of_plain_clients};
 use link::client::Links;
 pub use link::forward::{
-    ForwardError, ForwardedResponse, HttpHeader, PassedAnswer, PassedCaller, PassedRequest,
-    PeerApi, RemoteWorker, WorkerHears, WorkerSays,
+    ForwardError, ForwardedResponse, GrantedLeases, HttpHeader, PassedAnswer, PassedCaller,
+    PassedRequest, PeerApi, RemoteWorker, WorkerHears, WorkerSays,
 };
 pub(crate) use link::{forward::Forwarding, grpc::LinkService, server::serve};
 pub(crate) use notify::{Notifier, notify};

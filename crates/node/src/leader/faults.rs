@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use trellis_types::{OriginId, Timestamp};
 
+use crate::incidents::{Faults, IncidentReport, SeenIncidents};
+
 /// A commit that takes longer than this many milliseconds is a fault.
 const COMMIT_STALL_MS: u64 = 750;
 /// So is a node that has not been seen up to date for this long. Several pings fit into it.
@@ -13,8 +15,8 @@ const NODE_STALL_MS: u64 = 1_000;
 /// What one leader has observed in its term.
 #[derive(Debug)]
 pub(super) struct FaultDetector {
-    /// A fault has not been proposed yet.
-    pending: bool,
+    /// The faults that have not been proposed yet.
+    pending: Faults,
     /// The open origins that are not suspended.
     nodes: BTreeMap<OriginId, Progress>,
     /// The times of proposals whose outcome is not known yet, oldest first.
@@ -29,14 +31,17 @@ struct Progress {
     heard: Timestamp,
     /// The commit index that the node has to apply next, and since when.
     target: (u64, Timestamp),
-    incidents: u64,
+    incidents: SeenIncidents,
 }
 
 impl FaultDetector {
     /// A change of leader is itself a fault; so every restart and restore is one, too.
     pub(super) fn new() -> Self {
         Self {
-            pending: true,
+            pending: Faults {
+                cluster: true,
+                ..Faults::default()
+            },
             nodes: BTreeMap::new(),
             proposals: VecDeque::new(),
             probed: Timestamp(0),
@@ -44,11 +49,11 @@ impl FaultDetector {
     }
 
     pub(super) fn report(&mut self) {
-        self.pending = true;
+        self.pending.cluster = true;
     }
 
-    /// Whether there is a fault to propose.
-    pub(super) fn take(&mut self) -> bool {
+    /// The faults to propose.
+    pub(super) fn take(&mut self) -> Faults {
         std::mem::take(&mut self.pending)
     }
 
@@ -59,7 +64,7 @@ impl FaultDetector {
     /// The oldest proposal was applied, or has failed.
     pub(super) fn settled(&mut self, succeeded: bool, now: Timestamp) {
         let took = self.proposals.pop_front().map_or(0, |at| now.ms_since(at));
-        self.pending |= !succeeded || took > COMMIT_STALL_MS;
+        self.pending.cluster |= !succeeded || took > COMMIT_STALL_MS;
     }
 
     /// A node answered the ping that was sent at this commit index and time.
@@ -68,7 +73,7 @@ impl FaultDetector {
         origin: OriginId,
         ping: (u64, Timestamp),
         applied: u64,
-        incidents: u64,
+        incidents: IncidentReport,
     ) {
         let Some(node) = self.nodes.get_mut(&origin) else {
             return;
@@ -77,12 +82,12 @@ impl FaultDetector {
         if applied >= node.target.0 {
             node.target = ping;
         }
-        self.pending |= std::mem::replace(&mut node.incidents, incidents) != incidents;
+        node.incidents.update(incidents, &mut self.pending);
     }
 
-    pub(super) fn probed(&mut self, at: Timestamp, changed: bool) {
+    pub(super) fn probed(&mut self, at: Timestamp, faults: Faults) {
         self.probed = at;
-        self.pending |= changed;
+        self.pending.add(faults);
     }
 
     /// Watches exactly these origins from now on, and looks for stalls.
@@ -99,7 +104,7 @@ impl FaultDetector {
 
     /// Looks for stalls.
     fn check(&mut self, now: Timestamp) {
-        self.pending |= self
+        self.pending.cluster |= self
             .proposals
             .front()
             .is_some_and(|at| now.ms_since(*at) > COMMIT_STALL_MS)
@@ -123,13 +128,20 @@ impl FaultDetector {
 mod tests {
     use super::*;
 
+    fn incidents(total: u64) -> IncidentReport {
+        IncidentReport {
+            total,
+            queues: None,
+        }
+    }
+
     /// One node that was up to date at 100 ms.
     fn healthy() -> (FaultDetector, OriginId) {
         let (mut detector, node) = (FaultDetector::new(), OriginId::default());
-        assert!(detector.take(), "a new leader");
+        assert!(detector.take().cluster, "a new leader");
         detector.watch(&[node], Timestamp(0));
-        detector.answered(node, (5, Timestamp(100)), 5, 0);
-        assert!(!detector.take());
+        detector.answered(node, (5, Timestamp(100)), 5, incidents(0));
+        assert!(!detector.take().cluster);
         (detector, node)
     }
 
@@ -137,7 +149,7 @@ mod tests {
     fn health_is_confirmed_only_as_far_as_everything_has_responded() {
         let (mut detector, _) = healthy();
         let now = Timestamp(300);
-        detector.probed(Timestamp(50), false);
+        detector.probed(Timestamp(50), Faults::default());
         assert_eq!(detector.observed_through(now, false), Timestamp(100));
         assert_eq!(detector.observed_through(now, true), Timestamp(50));
         detector.proposed(Timestamp(70));
@@ -145,7 +157,7 @@ mod tests {
         detector.settled(true, now);
         detector.watch(&[], now);
         assert_eq!(detector.observed_through(now, false), now);
-        assert!(!detector.take());
+        assert!(!detector.take().cluster);
     }
 
     #[test]
@@ -153,11 +165,11 @@ mod tests {
         let faults: [fn(&mut FaultDetector, OriginId); 6] = [
             |it, _| it.check(Timestamp(1_101)),
             |it, node| {
-                it.answered(node, (9, Timestamp(1_100)), 4, 0);
+                it.answered(node, (9, Timestamp(1_100)), 4, incidents(0));
                 it.check(Timestamp(1_101));
             },
-            |it, node| it.answered(node, (5, Timestamp(200)), 5, 1),
-            |it, _| it.probed(Timestamp(200), true),
+            |it, node| it.answered(node, (5, Timestamp(200)), 5, incidents(1)),
+            |it, _| it.probed(Timestamp(200), FaultDetector::new().take()),
             |it, _| {
                 it.proposed(Timestamp(100));
                 it.settled(true, Timestamp(900));
@@ -170,7 +182,7 @@ mod tests {
         for (number, fault) in faults.into_iter().enumerate() {
             let (mut detector, node) = healthy();
             fault(&mut detector, node);
-            assert!(detector.take(), "fault {number}");
+            assert!(detector.take().cluster, "fault {number}");
         }
     }
 }

@@ -1,5 +1,6 @@
 use std::{sync::Arc, time::Instant};
 
+use crate::incidents::{Faults, IncidentReport};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -48,12 +49,12 @@ pub(crate) enum LeaderEvent {
         stream: u64,
         number: u64,
         applied: u64,
-        incidents: u64,
+        incidents: IncidentReport,
     },
-    /// The nodes of other groups were probed at this time; `changed` if any responded differently than before.
+    /// The nodes of other groups were probed at this time.
     Probed {
         at: trellis_types::Timestamp,
-        changed: bool,
+        faults: Faults,
     },
     Closed {
         stream: u64,

@@ -19,6 +19,7 @@ use trellis_types::{NodeId, OriginId, Run};
 
 use super::{LeaderEvent, LeaderHandle, handle::DOWN_MAX};
 use crate::core::Inner;
+use crate::incidents::IncidentReport;
 
 /// How long, and how often, the task of a leader that has just been elected is looked for.
 const OPENING_STEPS: u32 = 200;
@@ -121,7 +122,10 @@ async fn listen(
                 stream,
                 number: pong.number,
                 applied: pong.applied,
-                incidents: pong.incidents,
+                incidents: IncidentReport {
+                    total: pong.incidents,
+                    queues: pong.queue_incidents,
+                },
             },
             Some(Ok(_)) => break Err(Reason::Doubt),
             Some(Err(_)) | None => break Ok(()),

@@ -29,6 +29,7 @@ use super::{
     handle::Shared, told::tell,
 };
 use crate::core::Inner;
+use crate::incidents::Faults;
 
 /// How often the leader looks at its own acknowledgement, at ages and flags.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -100,6 +101,8 @@ pub(super) struct LeaderTask {
     faults: FaultDetector,
     /// Proposed faults whose outcome is not known yet.
     faults_proposed: usize,
+    /// What those proposals record.
+    unconfirmed_faults: Faults,
     /// A confirmation of health is outstanding.
     confirming: bool,
     streams: BTreeMap<u64, Stream>,
@@ -141,6 +144,7 @@ impl LeaderTask {
             deliveries: Deliveries::new(last, behind),
             faults: FaultDetector::new(),
             faults_proposed: 0,
+            unconfirmed_faults: Faults::default(),
             confirming: false,
             streams: BTreeMap::new(),
             receipts: FuturesUnordered::new(),
@@ -321,7 +325,7 @@ impl LeaderTask {
                                 stream.origin,
                                 (sent.committed, sent.at),
                                 applied,
-                                incidents,
+                                incidents.clone(),
                             );
                         }
                         if sent.number == number
@@ -337,7 +341,7 @@ impl LeaderTask {
                     }
                 }
             }
-            LeaderEvent::Probed { at, changed } => self.faults.probed(at, changed),
+            LeaderEvent::Probed { at, faults } => self.faults.probed(at, faults),
             LeaderEvent::Closed { stream } => {
                 if let Some(gone) = self.streams.remove(&stream) {
                     self.merger.close(gone.origin);
@@ -403,6 +407,9 @@ impl LeaderTask {
         match what {
             What::Health { is_fault, confirms } => {
                 self.faults_proposed -= usize::from(is_fault);
+                if self.faults_proposed == 0 {
+                    self.unconfirmed_faults = Faults::default();
+                }
                 self.confirming &= !confirms;
             }
             What::Batches(origins) => {

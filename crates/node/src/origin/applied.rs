@@ -2,7 +2,7 @@ use std::time::Instant;
 
 use trellis_consensus::Bodies;
 use trellis_queue::{Answer as Word, Event, Fate, Machine, Verdict, managed::Told};
-use trellis_types::{ConnectionId, JobId, OriginId, SessionId};
+use trellis_types::{ConnectionId, JobId, OriginId, SessionId, TubeName};
 use trellis_wire::beanstalk::Request;
 
 use super::{
@@ -127,7 +127,8 @@ impl Origin {
         let now = heard.now;
         let Some(session) = self.sessions.get_mut(&id) else {
             if let Verdict::Answer(word) = verdict {
-                self.undelivered_leases += u64::from(grants_lease(word, heard.machine));
+                self.undelivered_leases
+                    .extend(leased_queue(word, heard.machine));
             }
             return;
         };
@@ -205,7 +206,8 @@ impl Origin {
             }
             self.touch(id);
         } else {
-            self.undelivered_leases += u64::from(grants_lease(word, heard.machine));
+            self.undelivered_leases
+                .extend(leased_queue(word, heard.machine));
         }
     }
 
@@ -238,16 +240,17 @@ fn hands_out(word: &Word) -> bool {
     }
 }
 
-/// Whether the reply carries a lease, which outlasts the session that pulled it.
-fn grants_lease(word: &Word, machine: &Machine) -> bool {
+/// The queue whose messages an answer leases, if it does.
+fn leased_queue(word: &Word, machine: &Machine) -> Option<TubeName> {
     let Word::Told(told) = word else {
-        return false;
+        return None;
     };
     let Told::Pulled(pulled) = &**told else {
-        return false;
+        return None;
     };
     let mut messages = pulled.iter().filter_map(|it| machine.message(it.job));
-    messages.any(|message| message.holder == Some(SessionId::default()))
+    let leased = messages.find(|message| message.holder == Some(SessionId::default()));
+    leased.map(|message| message.queue)
 }
 
 /// A word of the machine as a client hears it. A body is owed from here on.

@@ -10,6 +10,7 @@ use trellis_rpc::pb::{self, forward_down::Down, forward_up::Up};
 use trellis_types::{NodeId, OriginId, Timestamp};
 
 use super::{DeliveryLease, Phase};
+use crate::incidents::IncidentReport;
 use crate::{core::Inner, leader::serve_forward, peer_calls::PeerCalls};
 
 /// Messages that wait in a stream: all batches in flight, and room for pongs.
@@ -179,8 +180,8 @@ impl ForwardStream<'_> {
                     let term = self.term;
                     lease = Some((ping.deliver_behind, DeliveryLease { term, until }));
                     let applied = *applied.borrow();
-                    let incidents = self.core.incidents();
-                    if !send(&up, Up::Pong(pb::Pong { number, applied, incidents })) {
+                    let IncidentReport { total: incidents, queues: queue_incidents } = self.core.incidents();
+                    if !send(&up, Up::Pong(pb::Pong { number, applied, incidents, queue_incidents })) {
                         return true;
                     }
                 }

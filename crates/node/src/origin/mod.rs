@@ -21,7 +21,7 @@ pub(crate) mod stories;
 mod tubes;
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -31,7 +31,7 @@ pub(crate) use connection::Kind;
 use connection::{Connection, Course, Pump};
 use rustc_hash::FxHashMap;
 use trellis_queue::Machine;
-use trellis_types::{ConnectionId, OriginId, limits};
+use trellis_types::{ConnectionId, OriginId, TubeName, limits};
 
 pub(crate) use applied::Heard;
 pub(crate) use delivery::DeliveryLease;
@@ -76,8 +76,9 @@ pub(crate) struct Origin {
     pub(crate) outbound: Outbound,
     pub(crate) counters: Counters,
     pub(crate) metrics: NodeMetrics,
-    /// Pulls whose session ended before it received its leases. Each is an incident (docs/adr/0015).
-    pub(crate) undelivered_leases: u64,
+    /// The queues of pulls whose session ended before it received its leases, until they are reported as incidents
+    /// (docs/adr/0015).
+    pub(crate) undelivered_leases: BTreeSet<TubeName>,
     /// Puts are not taken any more (SIGUSR1).
     pub(crate) draining: bool,
     /// Nor by any other node, for want of room.
@@ -151,7 +152,7 @@ impl Origin {
             outbound: Outbound::new(budget),
             counters: Counters::default(),
             metrics: NodeMetrics::default(),
-            undelivered_leases: 0,
+            undelivered_leases: BTreeSet::new(),
             draining: false,
             puts_refused: false,
             leaving: false,
@@ -405,7 +406,7 @@ impl Origin {
         if connection.is_reading() {
             self.reading.retain(|(_, reader, _)| *reader != id);
         }
-        self.undelivered_leases += u64::from(connection.withholds_lease());
+        self.undelivered_leases.extend(connection.withheld_lease());
         if connection.known {
             let rider = Rider::CloseSession {
                 connection: id,

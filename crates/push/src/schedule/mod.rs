@@ -219,6 +219,7 @@ impl Schedule {
             imported: None,
             trailer_bytes: 0,
             in_turn: false,
+            ttr: None,
         };
         Some(Send {
             tube: TubeName::parse(self.queue.as_bytes()).ok()?,

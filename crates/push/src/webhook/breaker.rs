@@ -37,7 +37,9 @@ const OUTAGE_GAP: Duration = Duration::from_secs(300);
 pub(crate) enum FailureKind {
     /// The connection could not be established, so the message is not the cause.
     Unreachable,
-    /// 429, 502, 503, 504 or a broken connection.
+    /// 429. The receiver is overloaded, so the message is not the cause.
+    Throttled,
+    /// 502, 503, 504 or a broken connection.
     Unavailable,
     /// Another 5xx, or a timeout.
     ServerError,
@@ -97,6 +99,10 @@ struct History {
     separations: u32,
     /// The time of the last failure.
     last: Instant,
+    /// The time of the last failure other than a 429.
+    last_suspect: Option<Instant>,
+    /// The time of the first 429.
+    throttled_since: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -114,7 +120,7 @@ impl CircuitBreaker {
             (None, _) => Permission::All,
             (Some((_, until)), _) if now < until => Permission::Wait(until),
             (_, Some(FailureKind::ServerError)) if sweeps => Permission::Trials(usize::MAX),
-            (_, Some(FailureKind::Unavailable)) if sweeps => {
+            (_, Some(FailureKind::Unavailable | FailureKind::Throttled)) if sweeps => {
                 Permission::Trials(UNAVAILABLE_TRIALS_MAX)
             }
             _ => Permission::Trials(1),
@@ -210,7 +216,7 @@ impl CircuitBreaker {
             return None;
         }
         self.last_failure = Some((now, 0));
-        let (failures, is_at_fault) = self.update_history(job, now);
+        let (failures, is_at_fault) = self.update_history(job, kind, grace, now);
         let was_open = self.open.is_some();
         if is_at_fault && kind != FailureKind::Unreachable {
             return None;
@@ -249,9 +255,20 @@ impl CircuitBreaker {
         self.failing.clear();
     }
 
+    /// Whether a message has failed on this node before.
+    pub(crate) fn has_failed(&self, job: JobId) -> bool {
+        self.history.contains_key(&job)
+    }
+
     /// Adds a failure to the history. Returns how often the message has failed on this node, and whether it
-    /// keeps failing while others succeed.
-    fn update_history(&mut self, job: JobId, now: Instant) -> (u32, bool) {
+    /// keeps failing while others succeed. With 429, that takes the whole grace period.
+    fn update_history(
+        &mut self,
+        job: JobId,
+        kind: FailureKind,
+        grace: Duration,
+        now: Instant,
+    ) -> (u32, bool) {
         if self.history.len() >= HISTORY_MAX && !self.history.contains_key(&job) {
             // Evicting recent entries would let a long cycle of failing messages escape for ever.
             self.history.retain(|_, it| now < it.last + OUTAGE_GAP);
@@ -263,11 +280,19 @@ impl CircuitBreaker {
             failures: 0,
             separations: 0,
             last: now,
+            last_suspect: None,
+            throttled_since: None,
         });
-        let is_separated = self.newest_success > Some(history.last);
         history.failures = history.failures.saturating_add(1);
+        let previous = std::mem::replace(&mut history.last, now);
+        if kind == FailureKind::Throttled {
+            let since = *history.throttled_since.get_or_insert(now);
+            let is_at_fault = self.newest_success > Some(previous) && now >= since + grace;
+            return (history.failures, is_at_fault);
+        }
+        let previous = history.last_suspect.replace(now).unwrap_or(now);
+        let is_separated = self.newest_success > Some(previous);
         history.separations += u32::from(is_separated);
-        history.last = now;
         (
             history.failures,
             is_separated && history.separations >= SEPARATIONS,

@@ -29,6 +29,8 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 const RESPONSE_BYTES_KEPT: usize = 9 * 1024;
 /// How long the body of a successful response is read, so that the connection can be reused. It might never end.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long the body of any other response is read for the error message. The status counts without it.
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The upper limit for `Retry-After`, in seconds.
 const RETRY_AFTER_SECONDS_MAX: u64 = 12 * 3_600;
 
@@ -165,18 +167,10 @@ impl Sender {
             }
         };
         let exchange = async {
-            let response = match &self.route {
-                Route::Network(connections) => connections.execute(request, timeout).await?,
-                Route::Custom(transport) => transport(request).await.into(),
-            };
-            let (status, headers) = (response.status(), response.headers().clone());
-            *received = Some(status.as_u16());
-            // A success must not become a timeout because its body is slow.
-            let (body, unread) = match status.is_success() {
-                true => (Vec::new(), Some(response)),
-                false => (read_body_prefix(response).await, None),
-            };
-            Ok((status, headers, body, unread))
+            match &self.route {
+                Route::Network(connections) => connections.execute(request, timeout).await,
+                Route::Custom(transport) => Ok(transport(request).await.into()),
+            }
         };
         match tokio::time::timeout(timeout, exchange).await {
             Err(_) => DeliveryOutcome::Failed {
@@ -185,10 +179,19 @@ impl Sender {
                 kind: FailureKind::ServerError,
             },
             Ok(Err(error)) => classify_error(&error),
-            Ok(Ok((status, headers, body, unread))) => {
-                if let Some(response) = unread {
-                    let _ = tokio::time::timeout(DRAIN_TIMEOUT, read_body_prefix(response)).await;
-                }
+            Ok(Ok(response)) => {
+                let (status, headers) = (response.status(), response.headers().clone());
+                *received = Some(status.as_u16());
+                let limit = match status.is_success() {
+                    true => DRAIN_TIMEOUT,
+                    false => ERROR_BODY_TIMEOUT,
+                };
+                // A partial body is dropped, because a partial secret would not be redacted.
+                let body = tokio::time::timeout(limit, read_body_prefix(response)).await;
+                let body = body
+                    .ok()
+                    .filter(|_| !status.is_success())
+                    .unwrap_or_default();
                 let header = |name: &str| headers.get(name)?.to_str().ok();
                 let text = match header("location").filter(|_| status.is_redirection()) {
                     Some(location) => format!(
@@ -231,7 +234,8 @@ fn classify_response(
         error,
         pause: retry_after.and_then(|text| parse_retry_after(text, now)),
         kind: match status.as_u16() {
-            429 | 502..=504 => FailureKind::Unavailable,
+            429 => FailureKind::Throttled,
+            502..=504 => FailureKind::Unavailable,
             500..=599 => FailureKind::ServerError,
             _ => FailureKind::Declined,
         },
@@ -388,7 +392,7 @@ mod tests {
         for (status, kind) in [
             (302, FailureKind::Declined),
             (400, FailureKind::Declined),
-            (429, FailureKind::Unavailable),
+            (429, FailureKind::Throttled),
             (500, FailureKind::ServerError),
             (503, FailureKind::Unavailable),
         ] {
@@ -502,6 +506,35 @@ mod tests {
             tokio::task::yield_now().await;
         }
         receiver.join().expect("no panic").expect("two requests");
+    }
+
+    #[tokio::test]
+    async fn a_status_counts_even_if_its_body_stalls() {
+        use std::io::{Read as _, Write as _};
+
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let url = format!("http://{}/", listener.local_addr().expect("an address"));
+        // The stream stays open until the thread is joined.
+        let receiver = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept()?;
+            stream.read_exact(&mut [0])?;
+            stream.write_all(b"HTTP/1.1 503 Unavailable\r\ncontent-length: 9\r\n\r\n")?;
+            std::io::Result::Ok(stream)
+        });
+        let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
+        let sender = Sender::new(policy, &crate::webhook::system_lookup()).expect("a client");
+        let outcome = send_to(&sender, &url).await;
+        assert!(
+            matches!(
+                outcome,
+                DeliveryOutcome::Failed {
+                    kind: FailureKind::Unavailable,
+                    ..
+                }
+            ),
+            "{outcome:?}"
+        );
+        receiver.join().expect("no panic").expect("a request");
     }
 
     /// The policy is checked when the connection resolves the name, so a forbidden host is never contacted.

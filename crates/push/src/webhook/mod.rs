@@ -15,6 +15,7 @@ mod queue_worker;
 mod redact;
 mod secret;
 mod stall;
+mod throttle;
 mod url_policy;
 
 pub(crate) use config::Endpoint;

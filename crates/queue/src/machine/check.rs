@@ -82,6 +82,7 @@ impl Machine {
                 self.changed_lanes.is_empty()
                     && self.changed_turns.is_empty()
                     && self.freed.is_empty()
+                    && self.returned_expired.is_empty()
                     && self.pulled == 0
                     && self.report == sound.report,
             ),
@@ -109,7 +110,9 @@ impl Machine {
         }
         for (origin, live) in &self.origins {
             for name in live.lines.names() {
-                let offered = self.tube_named(name).and_then(|tube| tube.offered());
+                let offered = self
+                    .tube_named(name)
+                    .and_then(|tube| self.next_to_deliver(tube));
                 ensure(live.suspended || offered.is_none(), || {
                     format!("a session of {origin} waits for {name} beside a ready job")
                 })?;

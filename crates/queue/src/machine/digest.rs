@@ -52,6 +52,10 @@ fn fingerprint(row: &Row) -> u64 {
             hash.added(3, row.first_level_3_job);
             hash.added_option(4, row.archive_bytes_max);
             hash.added(5, row.archive_cluster);
+            for pause in &row.retention_pauses {
+                hash.added(6, pause.from.0);
+                hash.added(7, pause.until.0);
+            }
             hash.end()
         }
         Row::Tube(row) => {

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use trellis_types::{JobId, SessionId, Timestamp};
 
 use super::{Machine, managed::Abandonment};
-use crate::{Answer, Outcome, TubeId};
+use crate::{Answer, MetaRow, Outcome, TubeId};
 
 /// Everything that happens by itself, by kind; within a kind by (moment, id).
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,6 +26,8 @@ pub(super) struct Due {
     pub(super) retains: BTreeSet<(Timestamp, TubeId)>,
     /// Queues whose oldest history segment expires.
     pub(super) segments: BTreeSet<(Timestamp, TubeId)>,
+    /// Queues whose oldest message expires, from level 4.
+    pub(super) expiries: BTreeSet<(Timestamp, TubeId)>,
 }
 
 /// One thing that is due. The order of the variants is the order at one moment: part of the
@@ -40,11 +42,12 @@ enum Kind {
     Refill(TubeId),
     Retain(TubeId),
     Segment(TubeId),
+    Expiry(TubeId),
 }
 
 impl Due {
     /// The next thing in order of (due moment, kind, id).
-    fn first(&self, health_confirmed: Timestamp) -> Option<(Timestamp, Kind)> {
+    fn first(&self, meta: &MetaRow) -> Option<(Timestamp, Kind)> {
         [
             self.delayed
                 .first()
@@ -53,7 +56,7 @@ impl Due {
             self.ttr.first().map(|(at, id)| (*at, Kind::Ttr(*id))),
             self.deliveries
                 .first()
-                .filter(|(at, _)| *at <= health_confirmed)
+                .filter(|(at, _)| *at <= meta.health_confirmed)
                 .map(|(at, id)| (*at, Kind::Ttr(*id))),
             self.margins
                 .first()
@@ -70,6 +73,10 @@ impl Due {
             self.segments
                 .first()
                 .map(|(at, id)| (*at, Kind::Segment(*id))),
+            // Last, because a backlog of long expired messages would hold up the timers of all tubes.
+            self.expiries
+                .first()
+                .map(|(at, id)| (meta.now.max(*at), Kind::Expiry(*id))),
         ]
         .into_iter()
         .flatten()
@@ -81,7 +88,12 @@ impl Machine {
     /// When something happens by itself next; not later than [`Self::now`] if the bound per entry
     /// has left some over. `None` if only a command can change anything.
     pub fn next_due(&self) -> Option<Timestamp> {
-        self.due.first(self.meta.health_confirmed).map(|(at, _)| at)
+        let first = self.due.first(&self.meta);
+        first
+            .map(|(at, _)| at)
+            .into_iter()
+            .chain(self.next_memo_sweep())
+            .min()
     }
 
     /// Lets everything happen that is due, in order of (due moment, kind, id), at most
@@ -93,10 +105,14 @@ impl Machine {
     /// Source: design 3.
     pub(super) fn fall_due(&mut self, bound: usize, out: &mut Outcome) {
         for _ in 0..bound {
-            match self.due.first(self.meta.health_confirmed) {
+            match self.due.first(&self.meta) {
                 Some((at, kind)) if at <= self.meta.now => {
                     self.fire(kind, out);
                     self.serve_freed(out);
+                }
+                // Expired records have no effect, so they wait for everything else.
+                _ if self.next_memo_sweep().is_some_and(|at| at <= self.meta.now) => {
+                    self.forget_ended(1);
                 }
                 _ => return,
             }
@@ -122,6 +138,7 @@ impl Machine {
             Kind::Refill(tube) => self.refill(tube),
             Kind::Retain(tube) => self.retain(tube, out),
             Kind::Segment(tube) => self.trim_archive(tube),
+            Kind::Expiry(tube) => self.expire_oldest(tube, out),
         }
     }
 }

@@ -229,6 +229,7 @@ impl Loading {
         self.machine.load_queues(std::mem::take(&mut self.queues))?;
         self.index_jobs()?;
         self.machine.load_lanes()?;
+        self.machine.reindex_all_ages();
         self.index_waits()?;
         let mut machine = self.machine;
         for WorkerRow { session, worker } in self.workers {

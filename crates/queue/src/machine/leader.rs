@@ -15,6 +15,12 @@ impl Machine {
             LeaderCommand::JoinGroups(group) => self.join_groups(*group),
             LeaderCommand::SetRouting(table) => self.set_routing(table),
             LeaderCommand::RecordFault => self.record_fault(),
+            LeaderCommand::RecordQueueFault(queue) => self.record_queue_fault(queue),
+            LeaderCommand::SkipIds(count) => {
+                if self.at_level_4() {
+                    self.meta.skip_ids(*count);
+                }
+            }
             LeaderCommand::ConfirmHealth(through) => self.confirm_health(*through, out),
             // Time has moved before any command runs.
             LeaderCommand::Tick => {}
@@ -42,6 +48,7 @@ impl Machine {
                 if was_below && self.at_level_3() {
                     self.reindex_queues();
                 }
+                self.reindex_all_ages();
             }
         }
     }

@@ -99,6 +99,11 @@ impl Machine {
         self.meta.feature_level
     }
 
+    /// The ID that the next job will get.
+    pub fn next_job_id(&self) -> JobId {
+        JobId(self.meta.next_job)
+    }
+
     /// What the next hold, wait or burial will be numbered.
     pub fn next_sequence(&self) -> u64 {
         self.meta.next_sequence
@@ -147,7 +152,7 @@ impl Machine {
         tubes
             .iter()
             .filter_map(|name| self.tube_named(name))
-            .any(|tube| tube.offered().is_some())
+            .any(|tube| self.next_to_deliver(tube).is_some())
     }
 
     /// The best job that an immediate reserve over `tubes` would get: its priority, and when it was put.
@@ -159,7 +164,7 @@ impl Machine {
     /// The ready jobs of a tube that reserves may get, best first.
     pub fn offered(&self, tube: &TubeName) -> impl Iterator<Item = JobId> + '_ {
         let tube = self.tube_named(tube);
-        let tube = tube.filter(|tube| tube.offered().is_some());
+        let tube = tube.filter(|tube| self.next_to_deliver(tube).is_some());
         tube.into_iter()
             .flat_map(|tube| tube.ready.iter().map(|place| place.job))
     }

@@ -63,7 +63,7 @@ impl Machine {
         self.hold(id, session).unwrap_or(Answer::NotFound)
     }
 
-    /// Begins a hold: one reservation more, a whole TTR from now. `None` if there is no such job.
+    /// Begins a hold: one reservation more, a whole TTR from now. `None` if there is no such job, or it has expired.
     pub(super) fn hold(&mut self, id: JobId, holder: SessionId) -> Option<Answer> {
         let (ttr, body_bytes) = self
             .jobs
@@ -79,7 +79,7 @@ impl Machine {
 
     /// The same for so long. Which attempt it is.
     pub(super) fn hold_for(&mut self, id: JobId, holder: SessionId, ttr: Seconds) -> Option<u32> {
-        let job = self.jobs.get(id)?;
+        let job = self.jobs.get(id).filter(|_| !self.is_expired(id))?;
         let (tube, body_bytes) = (job.tube, job.body_bytes);
         let attempt = job.reserves.saturating_add(1);
         let deadline = self.meta.now.after(ttr);
@@ -109,7 +109,7 @@ impl Machine {
     pub(super) fn best_of(&self, tubes: &[TubeName]) -> Option<JobId> {
         tubes
             .iter()
-            .filter_map(|name| self.tube_named(name)?.offered())
+            .filter_map(|name| self.next_to_deliver(self.tube_named(name)?))
             .min()
             .map(|place| place.job)
     }

@@ -48,6 +48,7 @@ impl Machine {
             .saturating_add(u64::from(job.body_bytes));
         self.jobs.insert(job);
         self.index(tube, place, state, delivered);
+        self.index_age(id, true);
     }
 
     /// Moves a job to `state`; `change` may alter its header on the way, when it stands nowhere.
@@ -55,6 +56,7 @@ impl Machine {
         let Some(job) = self.jobs.get(id) else { return };
         let (place, tube, old) = (job.place(), job.tube, self.state_of(job));
         let delivered = job.reserves > 0;
+        self.index_age(id, false);
         if matches!(old, JobState::Delayed { until } if until > self.meta.now)
             && !matches!(state, JobState::Delayed { .. })
         {
@@ -64,6 +66,9 @@ impl Machine {
         self.unindex(tube, place, old, delivered);
         if Hold::of(old).is_some() && Hold::of(state).is_none() {
             self.forget_holder(id);
+            if self.is_expired(id) {
+                self.returned_expired.push(id);
+            }
         }
         if let Some(job) = self.jobs.get_mut(id) {
             change(job);
@@ -73,6 +78,7 @@ impl Machine {
                 self.moved(id, tube, is_in);
             }
             self.index(is_in, place, state, delivered);
+            self.index_age(id, true);
         }
     }
 
@@ -82,6 +88,7 @@ impl Machine {
         let (place, tube, state) = (job.place(), job.tube, self.state_of(job));
         let (bytes, delivered) = (u64::from(job.body_bytes), job.reserves > 0);
         self.touch(Key::Job(id));
+        self.index_age(id, false);
         self.unindex(tube, place, state, delivered);
         self.jobs.remove(id);
         let mut is_queue = false;

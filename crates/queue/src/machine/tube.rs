@@ -112,8 +112,8 @@ impl Tube {
         self.pause != Seconds(0)
     }
 
-    /// The job that a reserve would get.
-    pub(super) fn offered(&self) -> Option<Place> {
+    /// The best ready job, unless a pause or a limit holds it back. See [`Machine::next_to_deliver`].
+    pub(super) fn first_deliverable(&self) -> Option<Place> {
         let is_held_back = |managed: &Managed| managed.is_held_back(self.reserved);
         if self.is_paused() || self.managed.as_deref().is_some_and(is_held_back) {
             None

@@ -180,7 +180,7 @@ impl Machine {
             .lines
             .names()
             .filter_map(|name| self.names.get(name))
-            .filter_map(|id| Some((self.tubes.get(*id)?.offered()?, *id)))
+            .filter_map(|id| Some((self.next_to_deliver(self.tubes.get(*id)?)?, *id)))
             .collect();
         while let Some((_, tube)) = offers.pop_first() {
             let Some((place, session)) = self.match_in(tube) else {
@@ -188,7 +188,11 @@ impl Machine {
             };
             self.give(tube, place.job, session, out);
             self.show_lanes();
-            if let Some(next) = self.tubes.get(tube).and_then(|tube| tube.offered()) {
+            if let Some(next) = self
+                .tubes
+                .get(tube)
+                .and_then(|tube| self.next_to_deliver(tube))
+            {
                 offers.insert((next, tube));
             }
         }
@@ -197,7 +201,7 @@ impl Machine {
     /// The best job that this tube gives away, and who is first in line for it.
     fn match_in(&self, tube: TubeId) -> Option<(Place, SessionId)> {
         let tube = self.tubes.get(tube)?;
-        Some((tube.offered()?, self.first_in_line(&tube.name)?))
+        Some((self.next_to_deliver(tube)?, self.first_in_line(&tube.name)?))
     }
 
     /// Who has waited longest for this tube; the waiters of suspended origins are passed over,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use trellis_types::{JobId, Priority, Timestamp, TubeName};
+use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName};
 
 use crate::{TubeId, WorkerInfo};
 
@@ -70,6 +70,8 @@ pub struct Exit {
     pub created: Timestamp,
     /// Its priority.
     pub priority: Priority,
+    /// Its own time to run; 0 if it followed the queue's processing timeout, or left below level 4.
+    pub ttr: Seconds,
     /// Its deliveries so far.
     pub attempts: u32,
     /// Its failures in this queue.

@@ -40,7 +40,8 @@ pub struct Purge {
     pub arrivals: Option<u64>,
 }
 
-/// Puts messages into a queue. Each is taken or refused by itself.
+/// Puts messages into a queue. Each is taken or refused by itself, except that from level 4 a refusal also applies
+/// to the later messages of an ordered key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Send {
     /// Into which queue.
@@ -75,11 +76,16 @@ pub struct Message {
     pub trailer_bytes: u32,
     /// Delays it until the delayed messages of its key are due, so that it cannot overtake them (level 3).
     pub in_turn: bool,
+    /// Its own time to run; `None` follows the queue's processing timeout (level 4).
+    pub ttr: Option<Seconds>,
 }
 
 impl Message {
     /// The feature level that it requires.
     pub fn level(&self) -> u32 {
+        if self.ttr.is_some() {
+            return crate::LEVEL_4;
+        }
         let has_full_window = self
             .dedup
             .is_some_and(|it| it.mode == DedupMode::FullWindow);

@@ -82,6 +82,13 @@ impl PerKey {
 }
 
 impl Policy {
+    /// Whether a message is discarded when it has failed too often.
+    pub fn drops_failures(&self) -> bool {
+        self.max_retries.is_some()
+            && self.dead_letter_queue.is_none()
+            && self.exhausted == Some(Exhausted::Drop)
+    }
+
     /// The feature level that these settings require.
     pub fn level(&self) -> u32 {
         match self.history.is_some() || self.history_bytes.is_some() {

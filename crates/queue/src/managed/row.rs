@@ -64,6 +64,8 @@ pub struct Counters {
     pub unkeyed_turn: u64,
     /// Message history is complete after this time. 0 if the queue has never kept any.
     pub history_since: Timestamp,
+    /// As [`MetaRow::fault_sequence`](crate::MetaRow::fault_sequence), for faults of this queue alone. 0 below level 4.
+    pub fault_sequence: u64,
 }
 
 /// A bucket of tokens, of which each start takes one.

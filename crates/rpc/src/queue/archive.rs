@@ -17,7 +17,7 @@ use trellis_queue::{
         Attempt, AttemptOutcome, Exit, ExitReason, FiledRecord, Record, Segment, SegmentRow,
     },
 };
-use trellis_types::{JobId, Priority, Timestamp};
+use trellis_types::{JobId, Priority, Seconds, Timestamp};
 
 use super::{
     BadRow,
@@ -183,6 +183,7 @@ fn encode_exit(exit: &Exit) -> pb::archive_record::Exit {
         moved_to,
         created: exit.created.0,
         priority: exit.priority.0,
+        ttr: exit.ttr.0,
         attempts: exit.attempts,
         failures: exit.failures,
         error: exit.error.clone(),
@@ -205,6 +206,7 @@ fn decode_exit(exit: pb::archive_record::Exit) -> Option<Exit> {
         },
         created: Timestamp(exit.created),
         priority: Priority(exit.priority),
+        ttr: Seconds(exit.ttr),
         attempts: exit.attempts,
         failures: exit.failures,
         error: exit.error,

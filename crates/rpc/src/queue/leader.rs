@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use prost::Message;
 use trellis_queue::{LeaderCommand, Setting};
-use trellis_types::{GroupId, NodeId, OriginId, Run, Timestamp};
+use trellis_types::{GroupId, NodeId, OriginId, Run, Timestamp, TubeName};
 
 use super::{BadFrame, routing_table};
 use crate::pb::{self, leader_command::Command, setting::Value};
@@ -15,6 +15,10 @@ pub fn encode_leader(command: &LeaderCommand) -> Bytes {
         LeaderCommand::ExpireOrigin(origin) => Command::ExpireOrigin((*origin).into()),
         LeaderCommand::Tick => Command::Tick(pb::Tick {}),
         LeaderCommand::RecordFault => Command::RecordFault(pb::RecordFault {}),
+        LeaderCommand::RecordQueueFault(queue) => {
+            Command::RecordQueueFault(Bytes::copy_from_slice(queue.as_str().as_bytes()))
+        }
+        LeaderCommand::SkipIds(count) => Command::SkipIds(*count),
         LeaderCommand::ConfirmHealth(through) => Command::ConfirmHealth(through.0),
         LeaderCommand::Set(setting) => {
             let value = match *setting {
@@ -60,6 +64,10 @@ pub fn decode_leader(raw: &Bytes) -> Result<LeaderCommand, BadFrame> {
         Command::ExpireOrigin(origin) => LeaderCommand::ExpireOrigin(origin.into()),
         Command::Tick(_) => LeaderCommand::Tick,
         Command::RecordFault(_) => LeaderCommand::RecordFault,
+        Command::RecordQueueFault(queue) => {
+            LeaderCommand::RecordQueueFault(TubeName::parse(&queue).map_err(|_| unknown())?)
+        }
+        Command::SkipIds(count) => LeaderCommand::SkipIds(count),
         Command::ConfirmHealth(through) => LeaderCommand::ConfirmHealth(Timestamp(through)),
         Command::Set(setting) => LeaderCommand::Set(match setting.value.ok_or_else(unknown)? {
             Value::PutsRefused(refused) => Setting::PutsRefused(refused),
@@ -128,6 +136,8 @@ mod tests {
             LeaderCommand::Set(Setting::WatchNamesMax(5)),
             LeaderCommand::Set(Setting::FeatureLevel(1)),
             LeaderCommand::RecordFault,
+            LeaderCommand::RecordQueueFault(TubeName::default_tube()),
+            LeaderCommand::SkipIds(9),
             LeaderCommand::ConfirmHealth(Timestamp(7)),
             LeaderCommand::RetireNode(NodeId(0)),
             LeaderCommand::TakeBack {

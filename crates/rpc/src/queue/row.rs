@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use prost::Message;
 use trellis_queue::{
-    JobRow, JobState, MetaRow, OriginRow, Row, TubeId, TubeRow, WaitRow, WorkerRow,
+    JobRow, JobState, MetaRow, OriginRow, RetentionPause, Row, TubeId, TubeRow, WaitRow, WorkerRow,
 };
 use trellis_types::{
     ConnectionId, JobId, NodeId, OriginId, Priority, Run, Seconds, SessionId, Timestamp, TubeName,
@@ -90,6 +90,12 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, BadRow> {
             first_level_3_job: row.first_level_3_job,
             archive_bytes_max: row.archive_bytes_max,
             archive_cluster: row.archive_cluster,
+            retention_pauses: (row.retention_pauses.iter())
+                .map(|pause| RetentionPause {
+                    from: Timestamp(pause.from),
+                    until: Timestamp(pause.until),
+                })
+                .collect(),
         }),
         Wire::Tube(row) => Row::Tube(TubeRow {
             id: TubeId(row.id),
@@ -156,6 +162,12 @@ fn meta(row: &MetaRow) -> pb::MetaRow {
         archive_bytes_max: row.archive_bytes_max,
         archive_cluster: row.archive_cluster,
         first_level_3_job: row.first_level_3_job,
+        retention_pauses: (row.retention_pauses.iter())
+            .map(|pause| pb::RetentionPause {
+                from: pause.from.0,
+                until: pause.until.0,
+            })
+            .collect(),
     }
 }
 
@@ -356,6 +368,10 @@ mod tests {
                 first_level_3_job: 0,
                 archive_bytes_max: Some(0),
                 archive_cluster: 18,
+                retention_pauses: vec![RetentionPause {
+                    from: Timestamp(19),
+                    until: Timestamp(20),
+                }],
                 health_confirmed: Timestamp(0),
             }),
             Row::Tube(TubeRow {

@@ -2,8 +2,12 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use http::HeaderMap;
-use trellis_api::Problem;
+use http::{HeaderMap, Method};
+use trellis_api::{
+    PathParams as _, Problem, RawRequest,
+    routes::{self, OperationId},
+};
+use trellis_types::TubeName;
 
 use super::{
     access::{AccessControl, Caller, token_id},
@@ -47,6 +51,26 @@ impl Authenticator {
             Some(entry) => caller.with_entry(&entry, headers),
             None => caller,
         })
+    }
+
+    /// Reports an incident if a request whose token could not be looked up was a settlement (docs/adr/0015).
+    pub fn report_unverified(&self, method: &Method, path: &str) {
+        let raw = RawRequest {
+            method: method.clone(),
+            ..RawRequest::get(path)
+        };
+        if let Some((OperationId::SettleMessages, _, params)) = routes::find(&raw)
+            && let Ok(queue) = TubeName::decode(&params)
+        {
+            self.local.report_incident(&queue);
+        }
+    }
+
+    /// As [`Self::report_unverified`], for a settlement that names its queue in the unread body.
+    pub fn report_unverified_settlement(&self) {
+        if let Ok(node) = self.local.node() {
+            node.core().report_incident();
+        }
     }
 
     /// Identifies a caller by its access key ID alone. If the caller has a token, the frontend must still verify the

@@ -157,9 +157,15 @@ impl TokenCache {
                 Ok(None)
             }
             Err(problem) => {
-                let cached = tokens.get_mut(id);
-                let cached = cached.filter(|cached| cached.confirmed.elapsed() < STALE_TTL);
-                let cached = cached.ok_or(problem)?;
+                if tokens
+                    .get(id)
+                    .is_some_and(|it| it.confirmed.elapsed() >= STALE_TTL)
+                {
+                    tokens.remove(id);
+                    // The workers that use this token cannot settle their messages here any more.
+                    local.node()?.core().report_incident();
+                }
+                let cached = tokens.get_mut(id).ok_or(problem)?;
                 cached.failed = Some(Instant::now());
                 Ok(Some(cached.entry.clone()))
             }

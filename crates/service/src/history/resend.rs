@@ -70,6 +70,7 @@ pub(crate) async fn resend(
         imported: None,
         trailer_bytes: exit.trailer_bytes,
         in_turn: false,
+        ttr: Some(exit.ttr).filter(|ttr| ttr.0 > 0),
     };
     let send = Send {
         tube: queue.clone(),

@@ -109,6 +109,7 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
         body: body.into(),
         trailer_bytes,
         in_turn: false,
+        ttr: None,
         priority: Priority(message.priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT)),
         delay_ms,
         order: Order::Own,

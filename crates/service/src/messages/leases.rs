@@ -1,6 +1,6 @@
 //! The rules of delivery that all kinds of workers share.
 
-use trellis_api::{Code, Problem, fields::LeaseId};
+use trellis_api::{Code, Problem, delivery::Lease, fields::LeaseId};
 use trellis_node::Delivered;
 use trellis_push::{Kind, Notes};
 use trellis_queue::managed::{End, Order, Settle, Settled, Settling};
@@ -103,12 +103,14 @@ pub(crate) async fn release(local: &LocalQueues, queue: &TubeName, leases: Vec<L
         priority: None,
     };
     let items = leases.into_iter().map(|lease| (lease, end.clone()));
-    let released = settle(local, queue, items.collect()).await;
-    // A deleted queue is no fault of the cluster, and must not excuse the workers of other queues.
-    if released.is_err_and(|problem| problem.code() != Code::QueueNotFound) {
-        local.report_incident();
+    if settle(local, queue, items.collect()).await.is_err() {
+        local.report_incident(queue);
     }
 }
+
+/// The leases in a response that no earlier response has delivered. It is an extension of that response.
+#[derive(Clone, Debug)]
+pub struct NewLeases(pub(crate) Vec<Lease>);
 
 /// Truncates an error to the stored length.
 pub(crate) fn truncate_error(mut text: String) -> String {
@@ -119,12 +121,12 @@ pub(crate) fn truncate_error(mut text: String) -> String {
 /// Covers the time between a lease's grant and its response. If the request fails or is cancelled meanwhile, no worker
 /// has the lease, so its expiry must not count as a failure (docs/adr/0015).
 #[must_use]
-pub struct LeaseGuard<'a>(Option<&'a LocalQueues>);
+pub struct LeaseGuard<'a>(Option<(&'a LocalQueues, &'a TubeName)>);
 
 impl<'a> LeaseGuard<'a> {
     /// Reports an incident when it is dropped, if `has_leases`.
-    pub fn new(local: &'a LocalQueues, has_leases: bool) -> Self {
-        Self(has_leases.then_some(local))
+    pub fn new(local: &'a LocalQueues, queue: &'a TubeName, has_leases: bool) -> Self {
+        Self(has_leases.then_some((local, queue)))
     }
 
     /// The leases are in the response, or have ended.
@@ -135,8 +137,8 @@ impl<'a> LeaseGuard<'a> {
 
 impl Drop for LeaseGuard<'_> {
     fn drop(&mut self) {
-        if let Some(local) = self.0 {
-            local.report_incident();
+        if let Some((local, queue)) = self.0 {
+            local.report_incident(queue);
         }
     }
 }

@@ -1,7 +1,12 @@
 //! Pulling messages with leases.
 
 use bytes::Bytes;
-use trellis_api::{Code, Problem, Request, delivery::PulledMessages, fields::within, routes};
+use trellis_api::{
+    Problem, Request,
+    delivery::{Lease, PulledMessages},
+    fields::within,
+    routes,
+};
 use trellis_node::Delivered;
 use trellis_push::Kind;
 use trellis_queue::{
@@ -11,7 +16,7 @@ use trellis_queue::{
 use trellis_types::{Seconds, Timestamp, TubeName, limits};
 
 use super::{
-    leases::{LeaseGuard, check_consumer, lease_of, recheck_consumer, release},
+    leases::{LeaseGuard, NewLeases, check_consumer, lease_of, recheck_consumer, release},
     render::{self, read_content},
 };
 use crate::{
@@ -68,7 +73,9 @@ pub(crate) async fn pull(
         paused: leased.messages.is_empty() && leased.queue.paused.is_some(),
         replayed: leased.replayed,
     };
-    Ok(Reply::from(response).with_permit(leased.permit))
+    Ok(Reply::from(response)
+        .with_permit(leased.permit)
+        .with_leases(leased.new))
 }
 
 /// The result of a pull.
@@ -77,6 +84,8 @@ pub struct Leased {
     pub messages: Vec<LeasedMessage>,
     /// Whether an earlier response to the same request had them.
     pub replayed: bool,
+    /// Their leases, unless they are replayed.
+    pub new: NewLeases,
     /// The queue after the pull.
     pub queue: QueueView,
     /// The cluster time.
@@ -107,14 +116,9 @@ pub async fn lease(
     let queue = pull.tube.clone();
     let delivered = local.execute(pull).await?;
     recheck_consumer(local, &queue, &delivered).await?;
-    let guard = LeaseGuard::new(local, !delivered.is_empty());
+    let guard = LeaseGuard::new(local, &queue, !delivered.is_empty());
     let leased = load(local, &queue, delivered).await;
-    // The leases of a deleted queue no longer exist.
-    if leased
-        .as_ref()
-        .err()
-        .is_none_or(|problem| problem.code() == Code::QueueNotFound)
-    {
+    if leased.is_ok() {
         guard.disarm();
     }
     leased
@@ -135,7 +139,7 @@ async fn load(
         .iter()
         .map(|it| it.body.stored_bytes() as usize)
         .sum();
-    let permit = match local.reserve_memory(queue.as_str(), bytes).await {
+    let permit = match local.reserve_delivery_memory(queue, bytes).await {
         Ok(permit) => permit,
         Err(problem) => {
             // An earlier response may have delivered the replayed ones.
@@ -145,6 +149,8 @@ async fn load(
         }
     };
     let replayed = delivered.iter().any(|it| it.replayed);
+    let new = delivered.iter().filter(|it| !it.replayed);
+    let new = NewLeases(new.map(|it| Lease(lease_of(it).to_string())).collect());
     let mut messages = Vec::with_capacity(delivered.len());
     for Delivered { message, body, .. } in delivered {
         let (body, trailer) = read_content(body).await?;
@@ -157,6 +163,7 @@ async fn load(
     Ok(Leased {
         messages,
         replayed,
+        new,
         queue: view,
         now,
         permit,

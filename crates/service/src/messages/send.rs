@@ -137,6 +137,7 @@ fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
         imported: None,
         trailer_bytes: 0,
         in_turn: false,
+        ttr: None,
     })
 }
 

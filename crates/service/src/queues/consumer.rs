@@ -284,8 +284,11 @@ pub(crate) async fn mark_schedule_queue(
 }
 
 fn new_secret(cx: &Context<'_>, kind: &str, queue: &TubeName) -> Result<Secret, Problem> {
-    let request = lenient_request_id(cx.raw, kind, queue.as_str());
-    Ok(Secret::random().generated_by(request.map(|it| it.hash), cx.local.push()?.now()))
+    let request = lenient_request_id(cx, kind, queue.as_str());
+    Ok(Secret::random().generated_by(
+        request.map(|it| it.scoped.unwrap_or(it.hash)),
+        cx.local.push()?.now(),
+    ))
 }
 
 /// Makes the consumer a webhook receiver. Existing secrets are kept unless one is given. Returns the secret

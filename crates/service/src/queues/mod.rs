@@ -1,5 +1,6 @@
 //! Operations on queues.
 
+mod change;
 pub(crate) mod consumer;
 pub(crate) mod delete;
 pub(crate) mod list;

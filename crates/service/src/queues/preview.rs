@@ -6,9 +6,10 @@
 use trellis_api::{Problem, Request, queues::Preview, routes};
 use trellis_push::{Notes, Secret};
 use trellis_queue::managed::{Policy, SetQueue};
-use trellis_types::Seconds;
+use trellis_types::{Seconds, limits};
 
 use super::{
+    change::{self, Omitted},
     consumer,
     settings::{check_dead_letter_queue, check_fifo, check_level},
 };
@@ -30,7 +31,13 @@ pub(crate) async fn preview(
     let managed = view.and_then(|view| view.managed);
     let before = managed.as_ref().map(|managed| managed.policy.clone());
     let before = before.unwrap_or_default();
-    let policy = change.settings.apply(&before)?;
+    let (policy, notes) = change::apply(
+        cx.local,
+        &name,
+        managed.as_ref(),
+        &change.settings,
+        Omitted::Kept,
+    )?;
     check_dead_letter_queue(cx.local, cx.caller, &name, managed.as_ref(), &policy)?;
     check_fifo(&name, managed.as_ref(), &policy)?;
     check_level(cx.local, &policy)?;
@@ -43,10 +50,7 @@ pub(crate) async fn preview(
             ..policy.clone()
         },
         salt: 0,
-        notes: managed
-            .as_ref()
-            .map(|it| it.notes.clone())
-            .unwrap_or_default(),
+        notes,
     };
     cx.local
         .read_local(|replica| replica.machine.check_set_queue(&set))??;
@@ -63,19 +67,29 @@ pub(crate) async fn preview(
         cx.local
             .read_local(|replica| replica.machine.check_set_queue(&set))??;
     }
+    let starts_dropping = managed.is_some() && !before.drops_failures() && policy.drops_failures();
     let is_shorter = |new: &Seconds| before.retention.is_none_or(|old| new.0 < old.0);
-    let Some(retention) = policy.retention.filter(is_shorter) else {
-        return Ok(Preview {
-            same_headers,
-            ..Preview::default()
-        });
+    let retention = policy.retention.filter(is_shorter);
+    let history_limits = |policy: &Policy| {
+        let bytes = policy
+            .history_bytes
+            .unwrap_or(limits::HISTORY_BYTES_DEFAULT);
+        (policy.history, bytes)
     };
+    let (old, new) = (history_limits(&before), history_limits(&policy));
+    let has_less_history = new.0 < old.0 || new.1 < old.1;
     let counted = cx.local.read_linearizable(move |replica| {
-        let expiring = |at| replica.machine.expiring(&name, retention, at);
+        let (machine, soon) = (replica.machine, replica.now.after(SOON));
+        let expiring = |at| retention.map_or(0, |it| machine.expiring(&name, it, at));
         let discards = expiring(replica.now);
         Preview {
             discards,
-            discards_soon: expiring(replica.now.after(SOON)).saturating_sub(discards),
+            discards_soon: expiring(soon).saturating_sub(discards),
+            discards_history: match has_less_history {
+                true => machine.history_beyond(&name, &policy, soon),
+                false => 0,
+            },
+            starts_dropping,
             same_headers,
         }
     });

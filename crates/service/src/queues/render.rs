@@ -10,7 +10,7 @@ use trellis_push::{Kind, Notes, url_without_credentials};
 use trellis_queue::managed::QueueView;
 use trellis_types::Timestamp;
 
-use super::status::statuses;
+use super::{change::sqs_settings, status::statuses};
 use crate::{
     auth::{access::Caller, permissions::Permission},
     local::LocalQueues,
@@ -48,6 +48,7 @@ pub(crate) fn queue(
         version: managed.map(|managed| managed.version),
         settings: managed.map(|managed| Settings::from(&managed.policy)),
         consumer,
+        sqs: managed.and_then(|managed| sqs_settings(&view.name, managed)),
         dead_letter_sources: Some(managed.map_or(0, |managed| managed.feeders)),
         ready: view.ready,
         delayed: view.delayed,

@@ -1,15 +1,20 @@
 //! Creating, showing, changing and pausing a queue.
 
 use bytes::Bytes;
-use trellis_api::{Code, Precondition, Problem, Request, fields::within, queues::Queue, routes};
-use trellis_push::{Kind, Notes};
+use trellis_api::{
+    Code, Precondition, Problem, Request, fields::within, queues::Queue, routes, sqs::has_fifo_name,
+};
+use trellis_push::Notes;
 use trellis_queue::{
     LEVEL_3,
     managed::{ManagedView, Policy, QueueView, Refusal, SetQueue},
 };
 use trellis_types::{Seconds, Timestamp, TubeName};
 
-use super::render;
+use super::{
+    change::{self, Omitted},
+    render,
+};
 use crate::{
     auth::access::Caller,
     context::{Context, Reply},
@@ -55,15 +60,7 @@ pub(crate) async fn put(
         ..
     } = request;
     let replace = |managed: Option<&ManagedView>| {
-        // The consumer stays, so the limit that protects its receiver stays too.
-        let webhook = managed.filter(|managed| {
-            let consumer = Notes::read(&managed.notes).consumer;
-            consumer.is_some_and(|consumer| consumer.kind == Kind::Url)
-        });
-        body.apply(&Policy {
-            concurrency: webhook.and_then(|managed| managed.policy.concurrency),
-            ..Policy::default()
-        })
+        change::apply(cx.local, &name, managed, &body, Omitted::Reset)
     };
     change(cx.local, cx.caller, &name, precondition, replace).await
 }
@@ -79,7 +76,7 @@ pub(crate) async fn patch(
         ..
     } = request;
     let adapt = |managed: Option<&ManagedView>| match managed {
-        Some(managed) => body.apply(&managed.policy),
+        Some(_) => change::apply(cx.local, &name, managed, &body, Omitted::Kept),
         None => Err(Problem::no_queue(name.as_str())),
     };
     change(cx.local, cx.caller, &name, precondition, adapt).await
@@ -118,7 +115,7 @@ pub(super) fn check_fifo(
     policy: &Policy,
 ) -> Result<(), Problem> {
     let was_fifo = |before: &ManagedView| {
-        name.as_str().ends_with(".fifo")
+        has_fifo_name(name)
             && before.policy.per_key.ordered
             && Notes::read(&before.notes).sqs.is_some()
     };
@@ -143,17 +140,16 @@ async fn change(
     caller: &Caller,
     name: &TubeName,
     precondition: Precondition,
-    modify: impl Fn(Option<&ManagedView>) -> Result<Policy, Problem>,
+    modify: impl Fn(Option<&ManagedView>) -> Result<(Policy, Bytes), Problem>,
 ) -> Result<Reply<Queue>, Problem> {
     let changed = update(local, name, |managed| {
         let version = managed.map_or(0, |managed| managed.version);
         precondition.check(version)?;
-        let policy = modify(managed)?;
+        let (policy, notes) = modify(managed)?;
         check_dead_letter_queue(local, caller, name, managed, &policy)?;
         check_fifo(name, managed, &policy)?;
         check_level(local, &policy)?;
-        let notes = managed.map(|managed| managed.notes.clone());
-        Ok((policy, notes.unwrap_or_default()))
+        Ok((policy, notes))
     });
     changed.await?;
     // A node replies only after it has applied the command, so a local read sees it.

@@ -4,13 +4,23 @@ use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
 use tokio::time::sleep;
-use trellis_api::{Code, Params, Problem, RawRequest, RawResponse, Route, routes::OperationId};
+use trellis_api::{
+    Code, Operation as _, Params, Problem, RawRequest, RawResponse, Request, Route,
+    delivery::{Lease, Release, Settle},
+    routes::{self, OperationId},
+};
+use trellis_node::{ForwardError, ForwardedResponse, Unanswered};
 use trellis_types::{GroupId, TubeName};
 
 use super::link;
 use crate::{
-    audit::AuditEntry, auth::access::Caller, context::Context, dispatch, error::forward_problem,
-    local::LocalQueues, messages::leases::LeaseGuard,
+    audit::AuditEntry,
+    auth::access::Caller,
+    context::Context,
+    dispatch,
+    error::{command_problem, forward_problem},
+    local::LocalQueues,
+    messages::leases::LeaseGuard,
 };
 
 /// How long a request waits while its queue's name is being reassigned, and how often it is retried.
@@ -105,15 +115,8 @@ impl Forwarding<'_> {
         if self.local.routing().is_none_or(|(home, _)| home == group) {
             return (execute().await, 0);
         }
-        self.forward(group).await.unwrap_or_else(|problem| {
-            // A settlement or a lease may have been lost between the groups (docs/adr/0015).
-            if self.kind == RequestKind::Settle
-                || (self.kind == RequestKind::Pull && problem.code() == Code::OutcomeUnknown)
-            {
-                self.local.report_incident();
-            }
-            (problem.into(), 0)
-        })
+        let forwarded = self.forward(group).await;
+        forwarded.unwrap_or_else(|problem| (problem.into(), 0))
     }
 
     /// Returns the response of the group that owns a queue's name. `execute` serves the request in this group.
@@ -144,12 +147,32 @@ impl Forwarding<'_> {
 
     async fn forward(&self, group: GroupId) -> Result<(RawResponse, u64), Problem> {
         let request = link::encode_request(self.caller, self.raw);
-        let incoming = self.local.node()?.members().forward(group, request).await;
-        let incoming = incoming.map_err(|error| forward_problem(group, error))?;
+        let queue = TubeName::parse(self.queue.as_bytes()).ok();
+        let incoming = match self.local.node()?.members().forward(group, request).await {
+            Ok(incoming) => incoming,
+            Err(error) => {
+                // A settlement or a lease may have been lost between the groups (docs/adr/0015).
+                let is_lost = self.kind == RequestKind::Settle
+                    || (self.kind == RequestKind::Pull && error == ForwardError::Unknown);
+                if let Some(queue) = queue.filter(|_| is_lost) {
+                    self.local.report_incident(&queue);
+                }
+                return Err(forward_problem(group, error));
+            }
+        };
         let version = incoming.head().version;
-        let guard = LeaseGuard::new(self.local, self.kind == RequestKind::Pull);
-        let response = link::receive_response(self.local, self.queue, incoming).await?;
-        guard.disarm();
+        let response = match queue.filter(|_| self.kind == RequestKind::Pull) {
+            Some(queue) => self.receive_pulled(group, &queue, incoming).await?,
+            None => {
+                let permit = self
+                    .local
+                    .reserve_memory(self.queue, length_of(&incoming))
+                    .await;
+                // The other group has executed the request.
+                let permit = permit.map_err(|_| command_problem(Unanswered::Unknown))?;
+                link::receive_response(incoming, permit).await?
+            }
+        };
         // A group of feature level 2 returns no body for a route that it lacks.
         if response.status() == StatusCode::NOT_FOUND
             && response.body().is_empty()
@@ -160,4 +183,60 @@ impl Forwarding<'_> {
         }
         Ok((response, version))
     }
+
+    /// Receives the response to a pull, or releases its leases if this node has no memory for it.
+    async fn receive_pulled(
+        &self,
+        group: GroupId,
+        queue: &TubeName,
+        incoming: ForwardedResponse,
+    ) -> Result<RawResponse, Problem> {
+        let guard = LeaseGuard::new(self.local, queue, true);
+        let overload = match self
+            .local
+            .reserve_delivery_memory(queue, length_of(&incoming))
+            .await
+        {
+            Ok(permit) => {
+                let response = link::receive_response(incoming, permit).await?;
+                guard.disarm();
+                return Ok(response);
+            }
+            Err(overload) => overload,
+        };
+        // An earlier release does not name the leases.
+        let leases = incoming.head().leases.clone();
+        let leases = leases
+            .ok_or_else(|| command_problem(Unanswered::Unknown))?
+            .ids;
+        drop(incoming);
+        if !leases.is_empty() {
+            let release = release_request(queue, leases.into_iter().map(Lease).collect());
+            let release = link::encode_request(&Caller::node(), &release.encode());
+            // If this fails, the leases expire, and the guard keeps that from counting.
+            let _ = self.local.node()?.members().forward(group, release).await;
+        }
+        Err(overload)
+    }
+}
+
+/// A forwarded response counts against the same memory budget as a local one.
+fn length_of(response: &ForwardedResponse) -> usize {
+    usize::try_from(response.head().length).unwrap_or(usize::MAX)
+}
+
+/// The request that returns leases without a failure.
+pub(crate) fn release_request(
+    queue: &TubeName,
+    leases: Vec<Lease>,
+) -> Request<routes::SettleMessages> {
+    let release = |lease_id| Release {
+        lease_id,
+        delay_s: None,
+    };
+    let settle = Settle {
+        release: leases.into_iter().map(release).collect(),
+        ..Settle::default()
+    };
+    routes::SettleMessages::request(queue.clone(), settle)
 }

@@ -2,9 +2,14 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use trellis_api::{Code, Problem, RawRequest, RawResponse};
-use trellis_node::{ForwardedResponse, HttpHeader, PassedAnswer, PassedRequest, Unanswered};
+use trellis_node::{
+    ForwardedResponse, GrantedLeases, HttpHeader, PassedAnswer, PassedRequest, Unanswered,
+};
 
-use crate::{auth::access::Caller, error::command_problem, local::LocalQueues, overload::Overload};
+use crate::{
+    auth::access::Caller, budget::Permit, error::command_problem, messages::leases::NewLeases,
+    overload::Overload,
+};
 
 pub(crate) fn encode_request(caller: &Caller, raw: &RawRequest) -> PassedRequest {
     let headers = RawRequest::HEADERS
@@ -37,23 +42,23 @@ pub(crate) fn encode_response(response: RawResponse) -> PassedAnswer {
         away: problem_of(&response).is_some_and(|problem| {
             problem.code() == Code::NotServing && !Overload::caused(&problem)
         }),
+        leases: response
+            .extensions()
+            .get()
+            .map(|NewLeases(leases)| GrantedLeases {
+                ids: leases.iter().map(|lease| lease.0.clone()).collect(),
+            }),
         body: response.into_body(),
         ..PassedAnswer::default()
     }
 }
 
-/// Receives a response, which counts against the same memory budget as a local one.
+/// Receives a response, which holds `permit` until it is sent.
 pub(crate) async fn receive_response(
-    local: &LocalQueues,
-    queue: &str,
     incoming: ForwardedResponse,
+    permit: Permit,
 ) -> Result<RawResponse, Problem> {
     let head = incoming.head();
-    let permit = local
-        .reserve_memory(queue, usize::try_from(head.length).unwrap_or(usize::MAX))
-        .await
-        // The other group has executed the request.
-        .map_err(|_| command_problem(Unanswered::Unknown))?;
     let status = u16::try_from(head.status)
         .ok()
         .and_then(|status| StatusCode::from_u16(status).ok());

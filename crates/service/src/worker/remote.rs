@@ -11,8 +11,8 @@ use trellis_types::GroupId;
 use super::auth::WorkerAuth;
 use crate::{auth::access::Caller, error::forward_problem, local::LocalQueues};
 
-/// The number of frames buffered for the worker.
-const BUFFERED_FRAMES: usize = 8;
+/// The number of frames buffered for the worker. A frame can have megabytes, which no budget covers.
+const BUFFERED_FRAMES: usize = 1;
 
 /// A forwarded session numbers its batches from here, so a number identifies its group. Numbers stay below 2^53 for JSON.
 pub(super) fn first_batch(group: GroupId) -> u64 {

@@ -303,7 +303,7 @@ impl Session {
     ) -> bool {
         let bytes: usize = messages.iter().map(|it| it.body.bytes() as usize).sum();
         let queue = subscription.queue.clone();
-        let Ok(_permit) = self.local.reserve_memory(queue.as_str(), bytes).await else {
+        let Ok(_permit) = self.local.reserve_delivery_memory(&queue, bytes).await else {
             release(&self.local, &queue, messages.iter().map(lease_of).collect()).await;
             self.collect(subscription, worker);
             return true;
@@ -332,7 +332,7 @@ impl Session {
                     leases.push(render::lease_id(&message));
                 }
                 // The message returns when its delivery times out.
-                Err(_) => self.local.report_incident(),
+                Err(_) => self.local.report_incident(&queue),
             }
         }
         if rendered.is_empty() {

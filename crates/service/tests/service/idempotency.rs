@@ -52,3 +52,29 @@ fn a_retry_in_another_group_returns_the_first_result() {
     );
     check(RunSchedule::ROUTE, "", "/id");
 }
+
+#[test]
+fn a_key_is_scoped_to_its_token() {
+    let group = Group::start();
+    group.create_queue("q");
+    let schedule = r#"{"at": "2999-01-01T00:00:00Z", "queue": "q"}"#;
+    let saved = group.call_raw(&Caller::node(), &raw(&PutSchedule::ROUTE, "q", schedule));
+    assert!(saved.status().is_success(), "{saved:?}");
+    let callers = [(); 2].map(|()| group.caller(&["admin:*"]));
+    for (route, body) in [
+        (SendMessages::ROUTE, r#"{"body": 1}"#),
+        (RunSchedule::ROUTE, ""),
+    ] {
+        let mut request = raw(&route, "q", body);
+        request
+            .headers
+            .insert(IDEMPOTENCY_KEY, "k".parse().expect("a key"));
+        let [first, other, retry] = [0, 1, 0].map(|caller| {
+            let response: Value =
+                parse_response(&group.call_raw(&callers[caller], &request)).expect(route.path);
+            response.pointer("/messages/0").unwrap_or(&response)["id"].clone()
+        });
+        assert_ne!(first, other, "{}", route.path);
+        assert_eq!(first, retry, "{}", route.path);
+    }
+}

@@ -9,4 +9,5 @@ mod fixture;
 mod idempotency;
 mod leases;
 mod pipeline;
+mod sqs_settings;
 mod webhooks;

@@ -10,6 +10,7 @@ use trellis_api::{
     attributes::{MessageAttribute, SqsMetadata},
     delivery::Lease,
     fields::LeaseId,
+    sqs::WAIT_SECONDS_MAX,
     tokens::Access,
 };
 use trellis_push::Kind as ConsumerKind;
@@ -35,7 +36,7 @@ use crate::{
     queues::{
         lookup,
         read::NumberedNames,
-        settings::{Settings, VISIBILITY_SECONDS_MAX, WAIT_SECONDS_MAX},
+        settings::{Settings, VISIBILITY_SECONDS_MAX},
     },
     response,
 };
@@ -161,6 +162,7 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         .map(|message| renderer.message(message))
         .collect();
     let mut response = response::encode(&Received { messages });
+    response.extensions_mut().insert(leased.new);
     if leased.replayed {
         response
             .headers_mut()
@@ -199,7 +201,7 @@ async fn end_all(cx: &Context<'_>, queue: &Settings, leased: &Leased, end: End) 
         .iter()
         .map(|it| (lease_of(&it.view), end.clone()))
         .collect();
-    let guard = LeaseGuard::new(cx.local, !items.is_empty());
+    let guard = LeaseGuard::new(cx.local, &queue.name, !items.is_empty());
     if !items.is_empty() && settle(cx.local, &queue.name, items).await.is_ok() {
         guard.disarm();
     }
@@ -301,12 +303,10 @@ impl Renderer<'_> {
         if is_fifo {
             add("SequenceNumber", &|| Some(sequence_number(view.job)));
             add("MessageDeduplicationId", &|| {
-                Some(
-                    metadata
-                        .dedup_id
-                        .clone()
-                        .unwrap_or_else(|| content_dedup_id(&leased.body)),
-                )
+                // Tools copy this ID when they send a dead letter back. Its source would take the original for a duplicate.
+                let of_dead_letter = source.map(|_| self.ids.message_id(view.job));
+                let id = of_dead_letter.or_else(|| metadata.dedup_id.clone());
+                Some(id.unwrap_or_else(|| content_dedup_id(&leased.body)))
             });
         }
         found

@@ -3,7 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use trellis_api::{Problem, attributes::SqsMetadata, tokens::Access};
+use trellis_api::{
+    Problem,
+    attributes::SqsMetadata,
+    sqs::{DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX, has_fifo_name},
+    tokens::Access,
+};
 use trellis_queue::managed::{self, Dedup, DedupMode, Message, Order, Sent};
 use trellis_service::hash;
 use trellis_tls::sha256;
@@ -18,10 +23,7 @@ use crate::{
     context::Context,
     error::{Kind, Result, invalid, missing},
     json::within,
-    queues::{
-        lookup,
-        settings::{DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX, Settings},
-    },
+    queues::{lookup, settings::Settings},
 };
 
 const DEDUP_WINDOW_MS: u64 = 300_000;
@@ -183,6 +185,12 @@ impl NewMessage {
         }
         if let Some(group) = &self.message_group_id {
             check_token("MessageGroupId", group)?;
+            if has_fifo_name(&queue.name) && !queue.is_fifo() {
+                return Err(invalid(format!(
+                    "the queue does not keep the order of message groups; convert it with `trellis queues set {} --sqs`",
+                    queue.name
+                )));
+            }
         }
         match &self.message_deduplication_id {
             Some(_) if !queue.is_fifo() => Err(invalid(
@@ -252,6 +260,7 @@ impl NewMessage {
             priority: Priority(limits::MESSAGE_PRIORITY_DEFAULT),
             delay_ms,
             in_turn: queue.is_fifo(),
+            ttr: None,
             order: Order::Own,
             key: self.message_group_id,
             labels: Vec::new(),

@@ -2,14 +2,12 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
+use trellis_api::sqs::{DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX, WAIT_SECONDS_MAX};
 use trellis_types::Seconds;
 
 use super::{
     redrive,
-    settings::{
-        DELAY_SECONDS_MAX, Draft, MESSAGE_BYTES_MAX, Settings, VISIBILITY_SECONDS_MAX,
-        WAIT_SECONDS_MAX,
-    },
+    settings::{Draft, Settings, VISIBILITY_SECONDS_MAX},
 };
 use crate::{
     endpoint::Endpoint,

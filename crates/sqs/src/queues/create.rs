@@ -3,16 +3,20 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
-use trellis_api::{Code, tokens::Access};
-use trellis_queue::managed::{Exhausted, ManagedView, PerKey, Policy, SetQueue};
-use trellis_types::{Seconds, TubeName};
+use trellis_api::{
+    Code,
+    sqs::{FIFO_SUFFIX, default_policy, has_fifo_name, mismatch},
+    tokens::Access,
+};
+use trellis_queue::managed::{ManagedView, SetQueue};
+use trellis_types::TubeName;
 
 use super::{
     attributes::{self, Attribute},
     lookup,
     read::QueueUrl,
     redrive,
-    settings::{Draft, FIFO_SUFFIX},
+    settings::Draft,
 };
 use crate::{
     context::Context,
@@ -20,7 +24,6 @@ use crate::{
 };
 
 const NAME_BYTES_MAX: usize = 80;
-const RETENTION_DEFAULT: Seconds = Seconds(4 * 86_400);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
@@ -76,7 +79,7 @@ impl CreateQueue {
     }
 }
 
-/// Only the attributes and tags that the request names must match.
+/// Of the attributes and tags, only those that the request names must match.
 fn compare(
     cx: &Context<'_>,
     request: &CreateQueue,
@@ -87,6 +90,11 @@ fn compare(
         return Err(
             Kind::QueueDeletedRecently.error("the queue is still being deleted: retry the request")
         );
+    }
+    if let Some(mismatch) = mismatch(name, &existing.policy) {
+        return Err(Kind::QueueNameExists.error(format!(
+            "the queue already exists and {mismatch}; convert it with `trellis queues set {name} --sqs`"
+        )));
     }
     let differs = |what: &str| {
         Kind::QueueNameExists.error(format!(
@@ -124,25 +132,12 @@ async fn insert(
 ) -> Result<()> {
     cx.check(Access::Admin, name)?;
     let is_fifo = request.is_fifo()?.unwrap_or(false);
-    if is_fifo != name.as_str().ends_with(FIFO_SUFFIX) {
+    if is_fifo != has_fifo_name(name) {
         return Err(invalid(format!(
             "the name must end with {FIFO_SUFFIX} if, and only if, FifoQueue is true"
         )));
     }
-    let policy = Policy {
-        max_retries: None,
-        retry_delay: Seconds(0),
-        exhausted: Some(Exhausted::Bury),
-        // A default must not delete the old jobs of a plain tube.
-        retention: (!has_jobs).then_some(RETENTION_DEFAULT),
-        per_key: PerKey {
-            concurrency: None,
-            ordered: is_fifo,
-            fair: true,
-        },
-        ..Policy::default()
-    };
-    let mut draft = Draft::new(name, policy, &[]);
+    let mut draft = Draft::new(name, default_policy(name, has_jobs), &[]);
     attributes::apply(&cx.endpoint, &mut draft, &request.attributes)?;
     draft.add_tags(&request.tags)?;
     redrive::check_target(cx, None, &draft.settings)?;

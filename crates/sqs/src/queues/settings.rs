@@ -3,39 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use trellis_push::Notes;
+use trellis_api::sqs::{MESSAGE_BYTES_MAX, has_fifo_name};
+use trellis_push::{Notes, SqsNotes};
 use trellis_queue::managed::Policy;
 use trellis_types::{Seconds, TubeName};
 
 use crate::error::{Result, invalid};
 
-pub(crate) const FIFO_SUFFIX: &str = ".fifo";
-pub(crate) const MESSAGE_BYTES_MAX: u32 = 1024 * 1024;
 pub(crate) const VISIBILITY_SECONDS_MAX: u32 = 12 * 3_600;
-pub(crate) const DELAY_SECONDS_MAX: u32 = 900;
-pub(crate) const WAIT_SECONDS_MAX: u32 = 20;
 const TAGS_MAX: usize = 50;
-
-/// The field names are a stored format.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct SqsNotes {
-    /// Seconds since 1970; 0 if unknown.
-    pub(crate) created: u64,
-    pub(crate) modified: u64,
-    pub(crate) delay_s: u32,
-    pub(crate) wait_s: u32,
-    pub(crate) bytes_max: Option<u32>,
-    /// A processing timeout of 1, which is the minimum, stands for 0.
-    pub(crate) zero_visibility: bool,
-    pub(crate) content_dedup: bool,
-    pub(crate) dedup_per_group: bool,
-    pub(crate) throughput_per_group: bool,
-    /// As the client spelled them, because Terraform polls until it reads back what it wrote.
-    pub(crate) dead_letter_arn: Option<String>,
-    pub(crate) allow_policy: Option<String>,
-}
 
 /// What sending and receiving need.
 #[derive(Clone, Debug)]
@@ -47,20 +23,15 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) fn new(name: &TubeName, policy: Policy, notes: &[u8]) -> Self {
-        #[derive(Default, Deserialize)]
-        struct OnlySqs {
-            sqs: SqsNotes,
-        }
-        let OnlySqs { sqs } = serde_json::from_slice(notes).unwrap_or_default();
         Self {
             name: name.clone(),
             policy,
-            sqs,
+            sqs: SqsNotes::read(notes),
         }
     }
 
     pub(crate) fn is_fifo(&self) -> bool {
-        self.policy.per_key.ordered && self.name.as_str().ends_with(FIFO_SUFFIX)
+        self.policy.per_key.ordered && has_fifo_name(&self.name)
     }
 
     pub(crate) fn visibility_s(&self) -> u32 {

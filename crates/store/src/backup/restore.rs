@@ -7,18 +7,15 @@ use prost::Message as _;
 use trellis_consensus::{Member, Membership, Position};
 use trellis_queue::{FEATURE_LEVEL, Key, Machine, MetaRow, Row};
 use trellis_rpc::{ClusterId, pb, queue::append_row};
-use trellis_types::{NodeId, Run, limits::JOB_ID_MAX};
+use trellis_types::{NodeId, Run, Timestamp};
 
 use super::{BackupReader, BadBackup, load};
 use crate::folder::{self, RESTORING};
 use crate::free_space::free_space;
+use crate::id_gap::id_gap;
 use crate::log::{LogEngine, Segments, behind};
 use crate::state::{Generation, Pointer, Window};
 use crate::{OpenError, Quarantine, StoreOptions, StoredIdentity, codec, private};
-
-/// Ids of new jobs begin so much higher than in the backup: a client may still hold that of a job which
-/// was put after it, and must not delete another one.
-const IDS_LEFT_OUT: u64 = 1_000_000_000;
 
 /// What is made in a data folder here, and removed if it does not come to its end.
 const MADE: [&str; 3] = ["log", "state", "snapshots"];
@@ -161,7 +158,7 @@ fn unpack<R: Read>(
         succeeds: cluster_of(&head),
     };
     let mut end = || {
-        state.finish(&mut machine)?;
+        state.finish(&mut machine, Timestamp(head.written))?;
         let log = Segments::open(&dir.join("log"), &options.log)?;
         let mut steps = vec![identity.to_step()];
         steps.extend(behind(position, id));
@@ -181,18 +178,6 @@ fn unpack<R: Read>(
 fn cluster_of(head: &pb::BackupHead) -> Option<ClusterId> {
     let bytes = head.cluster[..].try_into().ok()?;
     Some(ClusterId(u128::from_be_bytes(bytes))).filter(|cluster| *cluster != ClusterId::NONE)
-}
-
-/// How many of the `left` job IDs a restored cluster skips.
-///
-/// Webhook receivers discard IDs that they have seen, so two restores of one backup must not continue at the same ID.
-/// Without a consumer the gap is fixed, which keeps IDs small enough for beanstalkd clients that store them in 32 bits.
-fn id_gap(left: u64, has_consumers: bool) -> u64 {
-    match left.checked_sub(IDS_LEFT_OUT) {
-        None | Some(0) => 0,
-        Some(spare) if has_consumers => IDS_LEFT_OUT + rand::random_range(0..=spare / 16),
-        Some(_) => IDS_LEFT_OUT,
-    }
 }
 
 /// A state that is written row by row.
@@ -257,7 +242,7 @@ impl NewState {
     }
 
     /// All rows are there; `machine` is what they are. Durable when it returns.
-    fn finish(&mut self, machine: &mut Machine) -> io::Result<()> {
+    fn finish(&mut self, machine: &mut Machine, taken: Timestamp) -> io::Result<()> {
         self.write()?;
         for key in machine.discard_history() {
             let text = &mut self.window.text;
@@ -271,9 +256,10 @@ impl NewState {
         let mut after = before.clone();
         // At an older level the first entry would count every delivery in the backup as timed out.
         after.raise_level(FEATURE_LEVEL);
-        // Behind the ids of one group stand those of the next.
-        let left = JOB_ID_MAX - ((before.next_job - 1) & JOB_ID_MAX);
-        after.next_job += id_gap(left, machine.noted().next().is_some());
+        after.skip_ids(id_gap(machine));
+        // Retention ran until the backup was taken. The clamp covers a clock that differs from cluster time.
+        let due = machine.next_due().map(|due| due.before_ms(1));
+        after.pause_retention(due.map_or(taken, |due| due.min(taken)));
         // The digest is the sum of what each row adds to it.
         let alone = |counters: MetaRow| {
             let machine = Machine::load([Row::Meta(counters)]).map_err(|bad| codec::invalid(bad.0));
@@ -290,22 +276,5 @@ impl NewState {
             .push((Key::Meta, Some(begin..window.text.len())));
         self.write()?;
         self.generation.flush()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn restores_with_webhooks_continue_at_different_ids() {
-        let gaps = [id_gap(JOB_ID_MAX, true), id_gap(JOB_ID_MAX, true)];
-        assert_ne!(gaps[0], gaps[1]);
-        assert!(
-            gaps.iter()
-                .all(|gap| (IDS_LEFT_OUT..JOB_ID_MAX).contains(gap))
-        );
-        assert_eq!(id_gap(JOB_ID_MAX, false), IDS_LEFT_OUT);
-        assert_eq!(id_gap(IDS_LEFT_OUT, true), 0);
     }
 }

@@ -1,5 +1,6 @@
 //! What is written to a log at once, by whoever makes one or changes whose it is.
 
+use bytes::Bytes;
 use trellis_consensus::Position;
 use trellis_consensus::raft::{LeaderId, VoteOf};
 use trellis_types::NodeId;
@@ -24,20 +25,17 @@ pub(crate) fn behind(position: Position, node: NodeId) -> [Step<'static>; 3] {
     ]
 }
 
-/// The log goes on with the entry `frame` at `position`, which makes its leader the only voter; all of it
-/// is committed.
-pub(crate) fn alone(position: Position, frame: &[u8]) -> [Step<'_>; 3] {
-    [
-        vote(position.term, position.leader),
-        Step::Put {
-            index: position.index,
-            frame,
-        },
-        Step::Name {
-            name: names::COMMITTED,
-            value: codec::encode_position(position),
-        },
-    ]
+/// Appends `frames`, of which the last is at `last`, and commits them. They make the leader of `last` the only voter.
+pub(crate) fn alone(last: Position, frames: &[Bytes]) -> Vec<Step<'_>> {
+    let first = last.index + 1 - frames.len() as u64;
+    let puts = (first..).zip(frames);
+    let mut steps = vec![vote(last.term, last.leader)];
+    steps.extend(puts.map(|(index, frame)| Step::Put { index, frame }));
+    steps.push(Step::Name {
+        name: names::COMMITTED,
+        value: codec::encode_position(last),
+    });
+    steps
 }
 
 /// `node` has stood for election in `term`, and nobody has voted for it.

@@ -19,6 +19,7 @@ use super::recovery::recover;
 use super::view::end_of;
 use super::writer::{Shared, What, Writer};
 use super::{Entry, LogId, Vote};
+use crate::Quarantine;
 use crate::codec;
 use crate::failure::Failure;
 use crate::gate::Gate;
@@ -294,6 +295,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let (keep, end) = (end_of(&after).max(view.first), view.end());
             if keep >= end {
                 return Ok(());
+            }
+            if let Some(committed) = view.committed.filter(|it| it.index >= keep) {
+                drop(view);
+                return Err(self.shared.failure.quarantine(&Quarantine::ahead(format!(
+                    "the cluster has lost committed entries that this node still has: entry {} is committed, but the \
+                     leader's log differs from entry {keep} on",
+                    committed.index
+                ))));
             }
             view.tail.truncate(keep);
             view.last = if keep == view.first {

@@ -374,6 +374,12 @@ impl StateStore for StateMirror {
 
     /// The log tells the gate itself, and of truncations as well: what comes this way may be older.
     fn log_flushed(&self, _: u64) {}
+
+    fn preserve(&self, why: &str) {
+        self.shared
+            .failure
+            .quarantine(&crate::Quarantine::ahead(why));
+    }
 }
 
 /// Whether nothing was ever made in `folder`. A first start that was killed may have left a pointer

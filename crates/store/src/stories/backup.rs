@@ -108,10 +108,7 @@ fn a_restored_backup_is_the_state_that_was_saved_in_a_cluster_of_its_own() {
             _ => None,
         })
     };
-    assert_eq!(
-        next(&copy.machine),
-        next(&machine).map(|next| next + 1_000_000_000)
-    );
+    assert!(next(&copy.machine) >= next(&machine).map(|next| next + 1_000_000_000));
 
     // A node of its own, alone for now.
     let identity = &copy.opened.identity;

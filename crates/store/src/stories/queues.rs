@@ -35,6 +35,7 @@ fn send(key: &str) -> Command {
             imported: None,
             trailer_bytes: 0,
             in_turn: false,
+            ttr: None,
         }],
     }))
 }

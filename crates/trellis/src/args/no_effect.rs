@@ -137,6 +137,7 @@ fn sample(arg: &Arg) -> String {
         "labels" => "a=b",
         "cause" => "timeout",
         "history_bytes" => "1GiB",
+        "sqs_attribute" => "DelaySeconds=1",
         "rate" => "1/s",
         "zone" => "UTC",
         "environment" => "test",

@@ -10,7 +10,7 @@ use trellis_queue::{
     managed::{Attributes, LaneId, Policy, Queue},
 };
 use trellis_types::{JobId, TubeName};
-use trellis_wire::binlog::{Logged, State};
+use trellis_wire::binlog::Logged;
 
 use super::{job::Job, rows::Clock, store::Place};
 use crate::utc;
@@ -134,7 +134,7 @@ impl Managed {
         Some(&self.attributes.get(&job)?.death.as_ref()?.queue)
     }
 
-    /// A message as the import route accepts it.
+    /// A message as the import route accepts it, without its delay.
     pub(super) fn message(&self, logged: &Logged<Place>, job: &Job) -> ImportedMessage {
         let now = utc::now_ms();
         let mut message = ImportedMessage {
@@ -144,9 +144,6 @@ impl Managed {
             buried: job.buried,
             ..ImportedMessage::default()
         };
-        if logged.header.state == State::Delayed {
-            message.delay_ms = Some((logged.header.deadline_ns / 1_000_000).saturating_sub(now));
-        }
         // Compared by value, because below level 3 a send copied the timeout of its queue.
         if self
             .queue(&job.tube)

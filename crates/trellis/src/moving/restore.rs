@@ -165,7 +165,7 @@ impl Restore {
             }
             let change = parse_change(&saved, None)?;
             let effect = preview(&self.api, current.as_str(), &change, false)?;
-            self.warnings.extend(effect.warning(current.as_str()));
+            self.warnings.extend(effect.warnings(current.as_str()));
             if QueueNotes::read(&queue.notes).sqs.is_some() {
                 self.warnings.push(format!(
                     "{current}: its tags and SQS-only attributes, such as DelaySeconds and ContentBasedDeduplication, are lost; set them again"

@@ -1,5 +1,5 @@
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::Path,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -14,6 +14,7 @@ use trellis_wire::binlog::{Logged, State};
 
 use super::{
     carrier::{Carrier, Stop},
+    delays::Delays,
     endpoint::Endpoint,
     job::Job,
     managed::Managed,
@@ -28,6 +29,7 @@ use super::{
 use crate::{
     args::ImportArgs,
     exit::{Exit, Failure},
+    utc,
 };
 
 /// Puts jobs that lie in files into a running server, or into a backup. The files stay as they are.
@@ -124,6 +126,7 @@ pub(super) fn import(args: &ImportArgs, path: &Path, mut store: Store) -> Result
         bodies,
         managed,
         restore: restore.as_ref(),
+        delays: Delays::default(),
     }
     .run(&all);
     if let Err(ended) = &mut result
@@ -208,6 +211,7 @@ struct Import<'a> {
     bodies: Bodies,
     managed: Managed,
     restore: Option<&'a Restore>,
+    delays: Delays,
 }
 
 impl Import<'_> {
@@ -281,7 +285,22 @@ impl Import<'_> {
             }
             messages.push(message);
         }
-        self.carrier.restore(&restore.api, &batch, messages)
+        let (sent_ms, mut keys) = (utc::now_ms(), BTreeSet::new());
+        for (logged, message) in logged.iter().zip(&mut messages) {
+            if logged.header.state == State::Delayed {
+                let queue = self.managed.queue(&logged.tube);
+                let is_ordered = queue.is_some_and(|it| it.policy.per_key.ordered);
+                let key = message.key.clone().filter(|_| is_ordered);
+                let key = key.map(|key| (logged.tube.clone(), key));
+                let due_ms = logged.header.deadline_ns / 1_000_000;
+                message.delay_ms = Some(self.delays.delay_ms(key.as_ref(), due_ms, sent_ms));
+                keys.extend(key);
+            }
+        }
+        self.carrier.restore(&restore.api, &batch, messages)?;
+        self.delays
+            .record(keys, utc::now_ms().saturating_sub(sent_ms));
+        Ok(())
     }
 
     fn put_all(&mut self, mut batch: Vec<Job>) -> Result<(), Failure> {

@@ -253,8 +253,7 @@ async fn open(
                 tracing::error!(
                     why,
                     "this node is quarantined and does not participate in the cluster; its data directory is \
-                     preserved. `trellis rebuild` moves the data aside and copies it from the other nodes \
-                     (docs/errors/quarantined.md)"
+                     preserved"
                 );
                 let _pid_file = PidFile::write(settings)?;
                 out.send_replace(Some(why));
@@ -274,7 +273,9 @@ async fn open(
 /// Resolves when the folder is rebuilt, or begins to be.
 async fn rebuilt(folder: &Path) {
     let is_damaged = || match Quarantine::read(folder) {
-        Ok(note) => note.is_some_and(|note| note.kind == QuarantineKind::Damaged),
+        Ok(note) => note.is_some_and(|note| {
+            matches!(note.kind, QuarantineKind::Damaged | QuarantineKind::Ahead)
+        }),
         Err(_) => true,
     };
     while is_damaged() {
@@ -407,6 +408,13 @@ impl Drainer {
             return Err(format!(
                 "this node is the only voter of its cluster and has the only copy of its jobs; to continue without \
                  them, stop it and run `trellis rebuild --force --data-dir {}`",
+                folder.display()
+            ));
+        }
+        if Quarantine::is_ahead(&folder) {
+            return Err(format!(
+                "this node has the only copy of jobs that the cluster has lost (docs/errors/quarantined.md); to \
+                 continue without them, run `trellis rebuild --force --data-dir {}`",
                 folder.display()
             ));
         }

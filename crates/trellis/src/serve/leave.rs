@@ -58,10 +58,7 @@ pub(super) fn damaged(reason: &str) {
     begin(Exit::Damaged, FAIL_WITHIN);
     end(
         Exit::Damaged,
-        format_args!(
-            "{reason}; this node is quarantined and its data directory is preserved: `trellis rebuild` moves the \
-             data aside and copies it from the other nodes (docs/errors/quarantined.md)"
-        ),
+        format_args!("this node is quarantined and its data directory is preserved: {reason}"),
     );
 }
 

@@ -44,6 +44,9 @@ pub struct Scenario {
     pub no_grace: bool,
     /// An outage of the webhook receiver.
     pub outage: Option<Outage>,
+    /// How many requests the webhook receiver handles at once. It responds to further ones with 429.
+    #[serde(default)]
+    pub capacity: Option<u32>,
 }
 
 /// How messages are received.
@@ -157,8 +160,10 @@ pub enum Action {
     Abandon,
     /// Drops its connection.
     Crash,
-    /// Responds with 429, 502, 503 or 504.
+    /// Responds with 429, 502, 503 or 504 during an outage.
     Unavailable,
+    /// Responds with 429 for lack of capacity, while other requests succeed.
+    Throttle,
 }
 
 impl Consumer {
@@ -225,7 +230,11 @@ impl Scenario {
             operation,
             no_grace: level >= 3 && webhook && status.is_some() && random.random_bool(0.15),
             outage: (webhook && random.random_bool(0.6)).then_some(outage),
+            capacity: None,
         };
+        if level >= 4 && webhook && scenario.outage.is_none() && !scenario.no_grace {
+            scenario.capacity = Some(number % 3).filter(|capacity| *capacity > 0);
+        }
         let count = pick(random, &[1, 4, 10, 16, 24]);
         let poisoned = pick(random, &[0, 0, 0, 1, 1, 7]);
         for number in 0..count {

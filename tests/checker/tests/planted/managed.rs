@@ -8,7 +8,7 @@ use trellis_checker::{
         managed::{Counters, Delivery, Event, ManagedLoad},
     },
     workload::scenario::{
-        Action::{self, Abandon, Ack, Crash, Fail, Reject, Release, Unavailable},
+        Action::{self, Abandon, Ack, Crash, Fail, Reject, Release, Throttle, Unavailable},
         Consumer, Message, Operation, Outage, Route, Scenario,
     },
 };
@@ -99,7 +99,7 @@ impl History {
             .receive(message, |_| {})
             .event(Event::Handled { delivery, action });
         match action {
-            Abandon | Crash | Unavailable => handled,
+            Abandon | Crash | Throttle | Unavailable => handled,
             _ => handled.event(Event::Confirmed { delivery }),
         }
     }
@@ -388,6 +388,25 @@ fn retention_starts_when_a_message_is_due() {
         .audit(&[], |it| it.expired = 1)
         .violates(&[M1, M6]);
     delayed.wait(6).audit(&[], |it| it.expired = 1).is_sound();
+}
+
+#[test]
+fn no_message_outlives_its_retention_from_level_4() {
+    let old = history(|it| it.retention_s = Some(2));
+    old.wait(60).work(0, Ack).is_sound();
+    let sent = History { level: 4, ..old };
+    sent.wait(1).work(0, Ack).is_sound();
+    sent.wait(60).work(0, Ack).violates(&[M6]);
+    sent.fault(47).wait(60).work(0, Ack).is_sound();
+    sent.wait(60).audit(&[], |it| it.expired = 1).is_sound();
+    sent.wait(60).audit(&[0], |_| {}).violates(&[M6]);
+}
+
+#[test]
+fn a_receiver_at_its_capacity_costs_no_attempt() {
+    let refused = history(|it| it.consumers = vec![Consumer::Webhook]).work(0, Throttle);
+    refused.audit(&[0], |_| {}).is_sound();
+    refused.audit(&[0], |it| it.failed = 1).violates(&[M2]);
 }
 
 #[test]

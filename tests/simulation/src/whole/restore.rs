@@ -42,7 +42,11 @@ impl World {
         backup.hold_windows(false);
         let loaded = backup.load()?;
         // As `trellis restore` does.
-        let mut machine = with_meta(&loaded.machine, |meta| meta.raise_level(FEATURE_LEVEL))?;
+        let mut machine = with_meta(&loaded.machine, |meta| {
+            meta.raise_level(FEATURE_LEVEL);
+            meta.skip_ids(1_000_000_000);
+            meta.pause_retention(meta.now);
+        })?;
         machine.discard_history();
         let folder = &mut self.houses[0].folder;
         folder.identity = Arc::new(MemoryIdentity::restored(folder.identity.node()));

@@ -17,7 +17,7 @@ use trellis_checker::{
     history::{self, Bounds, Demands, Header, Record, VERSION, managed::ManagedLoad},
     workload::Profile,
 };
-use trellis_queue::FEATURE_LEVEL;
+use trellis_queue::{FEATURE_LEVEL, LEVEL_4};
 use trellis_testkit::recording::{
     self,
     managed::{COMPLETE_WITHIN, Load},
@@ -233,6 +233,7 @@ fn live(plan: &Plan, world: &mut World, load: &Arc<Load>, nemesis: &mut Option<N
         if world.now.is_multiple_of(1_000) && world.now > begin.midpoint(end) {
             finish_upgrade(world, load);
         }
+        disturb_other_queues(world);
         world.tick();
     }
     breaking.rest(world);
@@ -247,7 +248,10 @@ fn live(plan: &Plan, world: &mut World, load: &Arc<Load>, nemesis: &mut Option<N
 
     shared.over.store(true, Ordering::Relaxed);
     if plan.seed % 4 == 3 {
-        world.run_until(HEALTHY_MS, |_| scenarios.is_finished());
+        world.run_until(HEALTHY_MS, |world| {
+            disturb_other_queues(world);
+            scenarios.is_finished()
+        });
     }
     load.stop();
     if !world.run_until(LAST_ANSWERS_MS, |_| playing.load(Ordering::Relaxed) == 0) {
@@ -274,6 +278,26 @@ fn live(plan: &Plan, world: &mut World, load: &Arc<Load>, nemesis: &mut Option<N
         return gave_up(world, "not all nodes come to the same state");
     }
     read_all(world)
+}
+
+/// Reports incidents of the dead-letter queues, as their slow readers would cause them. The history has no record of
+/// these, so the checker still demands that the timeouts of all other queues count.
+fn disturb_other_queues(world: &World) {
+    if !world.now.is_multiple_of(500) {
+        return;
+    }
+    let house = &world.houses[(world.now / 500) as usize % world.houses.len()];
+    house.spawn(|node| async move {
+        let queue = node.core().look(|machine| {
+            let mut names = machine.queues().map(|(name, _)| name.clone());
+            // Below level 4 the leader records the fault for all queues.
+            names
+                .find(|name| machine.feature_level() >= LEVEL_4 && name.as_str().ends_with(".dead"))
+        });
+        if let Some(queue) = queue.flatten() {
+            node.core().report_queue_incident(&queue);
+        }
+    });
 }
 
 /// Asks for the newest feature level, unless the cluster has reached it.

@@ -2,7 +2,7 @@ use std::{
     fs, io,
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
-    process::{Child, ExitStatus, Stdio},
+    process::{Child, Command, ExitStatus, Stdio},
     thread,
     time::{Duration, Instant},
 };
@@ -42,6 +42,15 @@ pub struct Launch {
 }
 
 impl Launch {
+    /// The binary without arguments, where the node runs and with its variables.
+    pub fn command(&self) -> Command {
+        let starter = self.starter.iter().map(Path::new);
+        let mut words = starter.chain([&*self.binary]);
+        let mut command = without_settings(words.next().unwrap_or(&self.binary));
+        command.args(words).envs(self.variables.iter().cloned());
+        command
+    }
+
     /// A node at `port` and the two above it, with its log beside its data.
     pub fn at(ip: Ipv4Addr, port: u16, binary: &Path, name: String, data_dir: PathBuf) -> Self {
         let at = |port| SocketAddr::from((ip, port));
@@ -100,12 +109,8 @@ impl NodeProcess {
             .append(true)
             .open(&launch.log)?;
         self.log_before = log.metadata()?.len() as usize;
-        let starter = launch.starter.iter().map(Path::new);
-        let mut words = starter.chain([&*launch.binary]);
-        let mut command = without_settings(words.next().unwrap_or(&launch.binary));
-        command.args(words);
+        let mut command = launch.command();
         command
-            .envs(launch.variables.iter().cloned())
             .args(["serve", "--name", &launch.name])
             .args(["--listen", &launch.clients.to_string()])
             .args(["--peer-listen", &launch.peers.to_string()])

@@ -8,7 +8,7 @@ use trellis_checker::{
     history::{FinalState, JobStats},
     workload::scenario::QUEUE_PREFIX,
 };
-use trellis_types::{JobId, SCHEDULE_QUEUE_PREFIX, TubeName, limits};
+use trellis_types::{JobId, SCHEDULE_QUEUE_PREFIX, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{Place, Shared, connection::Connection, told::Yaml};
@@ -62,11 +62,7 @@ async fn try_read<P: Place>(
     let others_up_to: Vec<_> = others_up_to.into_iter().map(beyond).collect();
     let mut jobs = Vec::new();
     let last = [up_to].into_iter().chain(others_up_to.clone());
-    let ids = last.flat_map(|last| {
-        let first = u64::from(last.group().0) << limits::JOB_SEQUENCE_BITS;
-        first + 1..=last.0
-    });
-    let ids: Vec<u64> = ids.collect();
+    let ids: Vec<u64> = last.flat_map(|last| shared.ids_up_to(last)).collect();
     for ids in ids.chunks(AT_ONCE) {
         let mut open = ids.to_vec();
         while !open.is_empty() {

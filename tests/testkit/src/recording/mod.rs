@@ -194,6 +194,11 @@ impl Recording {
         self.shared.answered.load(Ordering::Relaxed)
     }
 
+    /// The largest job ID of the first group that a client has seen.
+    pub fn newest_id(&self) -> trellis_types::JobId {
+        self.shared.newest().0
+    }
+
     /// Something is broken or mended now.
     pub fn nemesis(&self, fault: u32, what: &str, nodes: &[&str], stage: Stage, effect: bool) {
         self.nemesis_at(self.now(), fault, what, nodes, stage, effect);

@@ -1,6 +1,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    ops::Range,
     pin::Pin,
     sync::{
         Arc, Mutex, PoisonError,
@@ -17,9 +18,14 @@ use trellis_checker::{
     history::{Header, Nanos, Recorder},
     workload::Workload,
 };
-use trellis_types::{GroupId, JobId};
+use trellis_types::{GroupId, JobId, limits};
 
 use super::managed::{Endpoint, Responder};
+
+/// No run assigns this many IDs without a client of the plain tubes seeing one.
+const GAP_MIN: u64 = 1_000_000;
+/// The IDs at each end of a gap that may belong to managed messages, or to puts with an unknown outcome.
+const GAP_MARGIN: u64 = 1_000;
 
 /// Where clients and nodes are: on a real network, or on one that is made up.
 pub trait Place: Send + Sync + 'static {
@@ -65,6 +71,8 @@ pub struct Shared<P> {
     pub answered: AtomicU64,
     /// The largest id of each group that anybody was told.
     newest: Mutex<BTreeMap<GroupId, JobId>>,
+    /// Ranges of IDs that a restore or recovery has skipped.
+    skipped: Mutex<Vec<Range<u64>>>,
     /// Under managed load, the ids that are known to belong to plain tubes.
     plain: Option<Mutex<BTreeSet<JobId>>>,
 }
@@ -87,6 +95,7 @@ impl<P: Place> Shared<P> {
             over: AtomicBool::new(false),
             answered: AtomicU64::new(0),
             newest: Mutex::default(),
+            skipped: Mutex::default(),
         })
     }
 
@@ -99,6 +108,10 @@ impl<P: Place> Shared<P> {
     pub(super) fn saw(&self, job: JobId) {
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = newest.entry(job.group()).or_insert(job);
+        if job.0 > newest.0 + GAP_MIN {
+            let mut skipped = self.skipped.lock().unwrap_or_else(PoisonError::into_inner);
+            skipped.push(newest.0 + GAP_MARGIN..job.0 - GAP_MARGIN);
+        }
         *newest = job.max(*newest);
         if let Some(plain) = &self.plain {
             plain
@@ -124,6 +137,25 @@ impl<P: Place> Shared<P> {
         let first = newest.get(&GroupId(0)).copied().unwrap_or(JobId(0));
         let others = newest.iter().filter(|(group, _)| group.0 > 0);
         (first, others.map(|(_, newest)| *newest).collect())
+    }
+
+    /// All IDs of a group up to `last` that can have been assigned.
+    pub(super) fn ids_up_to(&self, last: JobId) -> Vec<u64> {
+        let mut next = (u64::from(last.group().0) << limits::JOB_SEQUENCE_BITS) + 1;
+        let mut ids = Vec::new();
+        for gap in self
+            .skipped
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+        {
+            if (next..last.0).contains(&gap.start) {
+                ids.extend(next..gap.start);
+                next = gap.end;
+            }
+        }
+        ids.extend(next..=last.0);
+        ids
     }
 
     pub(super) fn is_over(&self) -> bool {

@@ -20,12 +20,15 @@ use futures::{
     stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
-use tokio::{sync::mpsc, time::timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::timeout,
+};
+use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Code, ConnectError, Status, Streaming};
 use trellis_queue::{GroupEntry, RoutingTable};
 pub use trellis_rpc::pb::{
-    HttpHeader, PassedAnswer, PassedCaller, PassedRequest, WorkerHears, WorkerSays,
+    GrantedLeases, HttpHeader, PassedAnswer, PassedCaller, PassedRequest, WorkerHears, WorkerSays,
 };
 use trellis_rpc::{
     Lane, MESSAGE_BYTES_MAX, PeerChannel, other_cluster, pb::link_client::LinkClient,
@@ -49,8 +52,11 @@ const WORKER_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of frames buffered from a worker. It exceeds the number of batches that a worker can hold.
 const FROM_WORKER_FRAMES: usize = 256;
 
-/// The number of frames buffered for a worker.
-const TO_WORKER_FRAMES: usize = 8;
+/// The bytes of a worker's frames that may wait for its session: several times the results of all its batches.
+const FROM_WORKER_BYTES: usize = 4 * 1024 * 1024;
+
+/// The number of frames buffered for a worker. A frame can have megabytes, which no budget covers.
+const TO_WORKER_FRAMES: usize = 1;
 
 /// Handles the HTTP API traffic that nodes of other groups forward to this node.
 pub trait PeerApi: Send + Sync + 'static {
@@ -242,7 +248,7 @@ fn peer_channel(
     }
     let new = state
         .peers
-        .channel(NodeId::default(), address, Lane::Control)?;
+        .channel(NodeId::default(), address, Lane::Clients)?;
     // Drop the connections to nodes that have left the routing table.
     let is_named = |address: &String| {
         let mut groups = table.groups.iter();
@@ -331,11 +337,33 @@ pub(super) async fn serve_worker(
     let caller = first?.and_then(|first| first.caller);
     let caller = caller
         .ok_or_else(|| Status::invalid_argument("the worker stream did not identify its caller"))?;
-    let from_worker = from_worker.take_while(|frame| ready(frame.is_ok()));
-    let from_worker = from_worker.filter_map(|frame| ready(frame.ok())).boxed();
+    let from_worker = read_ahead(from_worker);
     let (sender, to_worker) = mpsc::channel(TO_WORKER_FRAMES);
     tokio::spawn(api.work(caller, from_worker, sender));
     Ok(ReceiverStream::new(to_worker).map(Ok).boxed())
+}
+
+/// Reads a worker's frames as they arrive, because unread ones would use up the window of the shared connection. The
+/// stream ends if too many wait.
+fn read_ahead(mut frames: Streaming<WorkerSays>) -> BoxStream<'static, WorkerSays> {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        let budget = Arc::new(Semaphore::new(FROM_WORKER_BYTES));
+        while let Some(Ok(Some(frame))) = tokio::select! {
+            frame = frames.message() => Some(frame),
+            () = sender.closed() => None,
+        } {
+            let bytes = (frame.text.len() + size_of::<WorkerSays>()).min(FROM_WORKER_BYTES);
+            let Ok(permit) = Arc::clone(&budget).try_acquire_many_owned(bytes as u32) else {
+                return;
+            };
+            // If the session has ended, so does the loop.
+            let _ = sender.send((frame, permit));
+        }
+    });
+    UnboundedReceiverStream::new(receiver)
+        .map(|(frame, _permit)| frame)
+        .boxed()
 }
 
 fn chunks(mut answer: PassedAnswer) -> impl Iterator<Item = PassedAnswer> {

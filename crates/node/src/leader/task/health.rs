@@ -1,9 +1,10 @@
 //! Writes the findings of the fault detector to the log (docs/adr/0015).
 
-use trellis_queue::{LeaderCommand, Machine, OriginView};
+use trellis_queue::{LEVEL_4, LeaderCommand, Machine, OriginView};
 use trellis_types::Timestamp;
 
 use super::{LeaderTask, What};
+use crate::incidents::Faults;
 
 impl LeaderTask {
     /// Records faults, and lets deliveries time out whose whole time is accounted for.
@@ -28,19 +29,36 @@ impl LeaderTask {
     pub(super) async fn propose_health(&mut self, confirmed: Option<Timestamp>) {
         let confirms = confirmed.is_some();
         // A confirmation must not rely on an earlier proposal, which may still fail.
-        let repeats = confirms && self.faults_proposed > 0;
-        let is_fault =
-            (self.faults.take() || repeats) && self.consensus.with_machine(Machine::records_faults);
-        let fault = is_fault.then_some(LeaderCommand::RecordFault);
-        let commands: Vec<_> = fault
-            .into_iter()
-            .chain(confirmed.map(LeaderCommand::ConfirmHealth))
-            .collect();
+        let mut faults = self.faults.take();
+        if confirms {
+            faults.add(self.unconfirmed_faults.clone());
+        }
+        let mut commands = self
+            .consensus
+            .with_machine(|machine| fault_commands(&faults, machine));
+        let is_fault = !commands.is_empty();
+        if is_fault {
+            self.unconfirmed_faults.add(faults);
+        }
+        commands.extend(confirmed.map(LeaderCommand::ConfirmHealth));
         if !commands.is_empty() {
             self.faults_proposed += usize::from(is_fault);
             self.confirming |= confirms;
             self.propose(Vec::new(), commands, What::Health { is_fault, confirms })
                 .await;
         }
+    }
+}
+
+/// The commands that record `faults` in this group. Below level 4 a fault of one queue is recorded for all.
+fn fault_commands(faults: &Faults, machine: &Machine) -> Vec<LeaderCommand> {
+    if !machine.records_faults() {
+        return Vec::new();
+    }
+    let own = faults.queues.iter().filter(|name| machine.is_queue(name));
+    let commands: Vec<_> = own.cloned().map(LeaderCommand::RecordQueueFault).collect();
+    match faults.cluster || (machine.feature_level() < LEVEL_4 && !commands.is_empty()) {
+        true => vec![LeaderCommand::RecordFault],
+        false => commands,
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use trellis_queue::{Command, Unseen};
-use trellis_types::{JobId, Seconds, SessionId};
+use trellis_types::{JobId, Seconds, SessionId, TubeName};
 use trellis_wire::beanstalk::Request;
 
 use super::{Connection, State};
@@ -52,11 +52,15 @@ impl Connection {
         left
     }
 
-    /// Whether a lease was granted that the client has not received yet.
-    pub(crate) fn withholds_lease(&self) -> bool {
-        self.slots.iter().any(|slot| {
-            matches!(&slot.state, State::Withheld(Answer::Pulled(pulled), _)
-                if pulled.iter().any(|it| it.message.holder == Some(SessionId::default())))
+    /// The queue of a lease that the client has not been told of yet. A session has one pull at a time.
+    pub(crate) fn withheld_lease(&self) -> Option<TubeName> {
+        self.slots.iter().find_map(|slot| {
+            let State::Withheld(Answer::Pulled(pulled), _) = &slot.state else {
+                return None;
+            };
+            let mut messages = pulled.iter().map(|it| &it.message);
+            let leased = messages.find(|it| it.holder == Some(SessionId::default()));
+            leased.map(|message| message.queue.clone())
         })
     }
 

@@ -243,7 +243,7 @@ fn a_lease_that_commits_after_its_request_timed_out_is_an_incident() {
         let (mut story, _) = pull_in_flight(lease);
         story.wait(COMMIT_TIMEOUT.as_millis() as u64);
         story.run();
-        assert_eq!(story.origin.undelivered_leases, u64::from(lease));
+        assert_eq!(story.origin.undelivered_leases.len(), usize::from(lease));
     }
 }
 
@@ -256,6 +256,6 @@ fn a_lease_that_is_still_withheld_when_its_request_ends_is_an_incident() {
             story.is_heard();
         }
         story.hangs_up(&client);
-        assert_eq!(story.origin.undelivered_leases, u64::from(withheld));
+        assert_eq!(story.origin.undelivered_leases.len(), usize::from(withheld));
     }
 }

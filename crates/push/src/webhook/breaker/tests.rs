@@ -56,7 +56,7 @@ impl Fixture {
 
 #[test]
 fn an_outage_costs_a_lone_message_nothing_until_the_grace_period_ends() {
-    for kind in [Unreachable, Unavailable] {
+    for kind in [Unreachable, Unavailable, Throttled] {
         let mut it = Fixture::new(DAY);
         assert!(
             (0..DAY)
@@ -101,6 +101,15 @@ fn a_message_that_keeps_failing_between_successes_uses_up_its_retries() {
         !it.counts(1, Unavailable, 4),
         "nothing else gets through any more"
     );
+}
+
+#[test]
+fn a_429_between_successes_costs_nothing_until_the_grace_period_ends() {
+    let mut it = Fixture::new(100);
+    for second in 0..=100 {
+        it.breaker.record_success(JobId(99), it.at(second));
+        assert_eq!(it.counts(1, Throttled, second), second == 100);
+    }
 }
 
 #[test]

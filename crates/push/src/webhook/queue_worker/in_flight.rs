@@ -16,7 +16,7 @@ use super::{DeliveryPermit, QueueWorker, RETRY_DELAY};
 use crate::{
     notes::stop_consumer,
     webhook::{
-        breaker::Failure,
+        breaker::{Failure, FailureKind},
         config::WebhookConfig,
         delivery::{DeliveryOutcome, WebhookRequest},
         redact,
@@ -39,6 +39,7 @@ impl QueueWorker {
         config: &Arc<WebhookConfig>,
     ) {
         let deliveries = messages.map(|(delivered, (permit, memory))| {
+            self.throttle.lock().start();
             let in_flight = InFlight {
                 queue_worker: Arc::clone(self),
                 permit,
@@ -121,6 +122,7 @@ impl QueueWorker {
         let ((outcome, status), was_stalled) = detect_stall(self.shared.sender.send(webhook)).await;
         drop(memory);
         self.shared.metrics.delivered(&outcome, started.elapsed());
+        self.adapt_concurrency(job, started, &outcome);
         let mut error = match &outcome {
             DeliveryOutcome::Failed { error, .. } | DeliveryOutcome::Refused(error) => {
                 error[..error.floor_char_boundary(limits::ERROR_BYTES_MAX)].to_owned()
@@ -143,6 +145,22 @@ impl QueueWorker {
             error.clear();
         }
         settling(end, Some(WebhookResponse { status, error }))
+    }
+
+    fn adapt_concurrency(&self, job: JobId, sent: Instant, outcome: &DeliveryOutcome) {
+        let now = Instant::now();
+        match outcome {
+            DeliveryOutcome::Done => self.throttle.lock().record_success(now),
+            DeliveryOutcome::Failed { kind, .. } => match kind {
+                FailureKind::Throttled => self.throttle.lock().record_refusal(sent, now),
+                // A message that fails again is more likely the cause than the load is.
+                FailureKind::Unavailable if !self.breaker.lock().has_failed(job) => {
+                    self.throttle.lock().record_unavailable(sent, now);
+                }
+                _ => {}
+            },
+            _ => {}
+        }
     }
 
     /// Records the outcome of a delivery and decides how to settle the message.
@@ -278,6 +296,8 @@ struct InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
+        self.queue_worker.throttle.lock().finish();
+        self.queue_worker.finished.notify_one();
         // Hand the reserved permit to the pending pull, so that its shared permit returns to the pool.
         let is_reserved = |permit: &DeliveryPermit| permit.is_reserved;
         let mut next_permit = self.queue_worker.next_permit.lock();

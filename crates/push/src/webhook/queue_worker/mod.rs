@@ -22,6 +22,7 @@ use super::{
     capacity::BatchReservation,
     config::{Endpoint, WebhookConfig},
     dispatcher::Shared,
+    throttle::Throttle,
 };
 
 /// The time that a lease allows for settling the message, in addition to the request timeout.
@@ -52,6 +53,9 @@ pub(crate) struct QueueWorker {
     pub(crate) last_error: Mutex<Option<String>>,
     /// The queue's count of finished messages at the latest failure.
     pub(crate) done_at_failure: Mutex<u64>,
+    throttle: Mutex<Throttle>,
+    /// Notified when a delivery ends, which may allow another.
+    finished: Notify,
     /// Ends a pause when the breaker closes.
     recovered: Notify,
     /// One permit reserved for this queue, so that slow receivers of other queues cannot starve it.
@@ -104,6 +108,8 @@ impl QueueWorker {
             endpoint,
             last_error: Mutex::default(),
             done_at_failure: Mutex::default(),
+            throttle: Mutex::default(),
+            finished: Notify::new(),
             recovered: Notify::new(),
             reserved: Arc::new(Semaphore::new(1)),
             next_permit: Mutex::default(),
@@ -135,6 +141,13 @@ impl QueueWorker {
         trials: &mut Vec<(JobId, u32)>,
         changes: &mut ConfigUpdates,
     ) -> Option<Duration> {
+        if self.throttle.lock().available() == 0 {
+            tokio::select! {
+                () = self.finished.notified() => {}
+                _ = changes.changed() => {}
+            }
+            return None;
+        }
         let (core, now) = (&self.shared.core, Instant::now());
         if self.breaker.lock().is_retry_after_active(now) {
             trials.clear();
@@ -252,7 +265,9 @@ impl QueueWorker {
     /// Reserves capacity for a batch, if several messages can start and the receiver is known to work. Otherwise
     /// messages are pulled one by one, so that the breaker opens before many of them have failed.
     fn reserve_batch(&self, config: &WebhookConfig) -> Option<BatchReservation> {
-        let allowed = Some(self.breaker.lock().batch_max()).filter(|max| *max > 1)?;
+        let available = self.throttle.lock().available();
+        let allowed =
+            Some(self.breaker.lock().batch_max().min(available)).filter(|max| *max > 1)?;
         let now = self.shared.core.cluster_time()?;
         let wanted = self.shared.core.look(|machine| {
             let is_behind = now.ms_since(machine.now()) > BATCH_LAG_MAX_MS;

@@ -105,9 +105,13 @@ impl Machine {
             .try_for_each(|(target, (messages, bytes))| self.fits(target, messages, bytes))
     }
 
-    /// The queue in which a message died, if it still exists and is open.
+    /// The queue in which a message died, if it still exists and is open. From level 4, a queue that was created again
+    /// under that name takes its place.
     fn open_source(&self, id: JobId) -> Option<TubeId> {
-        let source = self.died_in(id)?;
+        let source = match self.at_level_4() {
+            true => self.queue_named(&self.attributes.get(&id)?.death.as_ref()?.queue)?,
+            false => self.died_in(id)?,
+        };
         (!self.managed(source)?.queue.policy.closed).then_some(source)
     }
 

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     Change, Key, Outcome, TubeId,
-    managed::{ArchiveView, FiledRecord, Record, Segment, SegmentRow},
+    managed::{ArchiveView, FiledRecord, Policy, Record, Segment, SegmentRow},
 };
 
 /// A segment is closed at this fraction of a queue's limits.
@@ -283,6 +283,23 @@ impl Machine {
             bytes: managed.archive.bytes,
             is_suspended: self.meta.archive_bytes_max == Some(0),
         })
+    }
+
+    /// The number of records in those segments of a queue that `policy` would have begun to delete at this time.
+    pub fn history_beyond(&self, name: &TubeName, policy: &Policy, at: Timestamp) -> u64 {
+        let bytes_max = policy
+            .history_bytes
+            .unwrap_or(limits::HISTORY_BYTES_DEFAULT);
+        let mut bytes = 0_u64;
+        let newest_first = self.segments_of(name).into_iter().rev();
+        let beyond = newest_first.filter(|(_, segment)| {
+            bytes = bytes.saturating_add(segment.bytes);
+            bytes > bytes_max
+                || policy
+                    .history
+                    .is_none_or(|age| segment.first_at.after(age) <= at)
+        });
+        beyond.fold(0, |sum, (_, segment)| sum.saturating_add(segment.records))
     }
 
     /// The segments of a queue by number, oldest first.

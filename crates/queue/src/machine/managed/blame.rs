@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use trellis_types::{JobId, Timestamp, limits};
+use trellis_types::{JobId, Timestamp, TubeName, limits};
 
 use super::{
     super::{Machine, jobs::Job},
     Failure, is_lease,
 };
-use crate::{Outcome, TubeId, managed::AttemptOutcome};
+use crate::{Key, Outcome, TubeId, managed::AttemptOutcome};
 
 /// How a delivery ended without a settlement.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +25,9 @@ impl Machine {
         };
         // The settlement of a lease can be stuck at any node.
         let is_involved = |origin| is_lease(hold.holder) || origin == hold.holder.origin;
+        let queue = self.queue_of(job).and_then(|tube| self.managed(tube));
         hold.sequence < self.meta.fault_sequence
+            || queue.is_some_and(|queue| hold.sequence < queue.counters.fault_sequence)
             || self
                 .origins
                 .iter()
@@ -47,6 +49,17 @@ impl Machine {
     pub(in super::super) fn record_fault(&mut self) {
         if self.at_level_3() {
             self.meta.fault_sequence = self.meta.next_sequence;
+        }
+    }
+
+    pub(in super::super) fn record_queue_fault(&mut self, name: &TubeName) {
+        let Some(tube) = self.queue_named(name).filter(|_| self.at_level_4()) else {
+            return;
+        };
+        self.touch(Key::Counters(tube));
+        let sequence = self.meta.next_sequence;
+        if let Some(managed) = self.managed_mut(tube) {
+            managed.counters.fault_sequence = sequence;
         }
     }
 

@@ -15,7 +15,7 @@ use crate::{
     managed::{DedupMode, LaneId, Memo, Pull, PullTerms, Pulled, Refusal, Remembered, Told},
 };
 
-/// How long a pull is remembered by its name when its last lease is over, in milliseconds.
+/// How long a pull is remembered by its name when its last lease is over, in milliseconds. Below level 4 only.
 const REPLAY_MS: u64 = 60_000;
 
 impl Machine {
@@ -86,7 +86,7 @@ impl Machine {
         session: SessionId,
         pull: &Pull,
     ) -> Option<Pulled> {
-        self.tubes.get(tube)?.offered()?;
+        self.next_to_deliver(self.tubes.get(tube)?)?;
         let job = self
             .jobs
             .get(id)
@@ -193,7 +193,8 @@ impl Machine {
             self.show_lanes();
             let previous = pulled.last().filter(|_| terms.runs);
             let next = previous.and_then(|it| self.next_of_run(tube, it.job));
-            let Some(id) = next.or_else(|| Some(self.tubes.get(tube)?.offered()?.job)) else {
+            let Some(id) = next.or_else(|| Some(self.next_to_deliver(self.tubes.get(tube)?)?.job))
+            else {
                 break;
             };
             let Some((ttr, body_bytes)) = self
@@ -250,7 +251,10 @@ impl Machine {
             name,
             Memo {
                 fingerprint,
-                until: last.after_ms(REPLAY_MS),
+                until: match self.at_level_4() {
+                    true => self.meta.now.after_ms(limits::IDEMPOTENCY_WINDOW_MS),
+                    false => last.after_ms(REPLAY_MS),
+                },
                 messages,
                 waits: None,
             },

@@ -154,6 +154,7 @@ fn counters(counters: &Counters, hash: &mut Hash) {
     hash.word(counters.retain_at.0);
     hash.added(1, counters.unkeyed_turn);
     hash.added(2, counters.history_since.0);
+    hash.added(3, counters.fault_sequence);
 }
 
 fn history(history: &History, hash: &mut Hash) {
@@ -272,6 +273,7 @@ pub(super) fn record(record: &Record) -> u64 {
         hash.pair(exit.failures, exit.body_bytes);
         hash.word(exit.keeps_body.into());
         hash.added(1, exit.trailer_bytes.into());
+        hash.added(2, exit.ttr.0.into());
         hash.text(&exit.error);
         hash.text(exit.key.as_deref().unwrap_or_default());
         for (name, value) in &exit.labels {

@@ -90,6 +90,11 @@ impl Machine {
         let Some(tube) = self.queue_of(id) else {
             return;
         };
+        // A dead-letter queue would deliver it after its retention period.
+        if self.is_expired(id) {
+            self.expire(id, out);
+            return;
+        }
         let Some(policy) = self
             .managed(tube)
             .map(|managed| managed.queue.policy.clone())
@@ -187,6 +192,7 @@ impl Machine {
             totals.moved_in = totals.moved_in.saturating_add(1);
         });
         let order = self.next_order(target);
+        self.index_age(id, false);
         if self.managed(target).is_some() {
             let arrival = Arrival {
                 at: match state {

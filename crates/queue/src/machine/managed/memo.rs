@@ -10,6 +10,9 @@ use crate::{
     managed::{Memo, Request},
 };
 
+/// Expired memos are removed at multiples of this many milliseconds, so that they cause few log entries.
+const SWEEP_INTERVAL_MS: u64 = 5_000;
+
 /// All memos, by what they are asked for and by their end.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in super::super) struct Memos {
@@ -72,8 +75,16 @@ impl Machine {
         }
     }
 
+    /// When the oldest memo is removed, unless a command removes it first. Below level 4 only commands do.
+    pub(in super::super) fn next_memo_sweep(&self) -> Option<Timestamp> {
+        let (until, _) = self.memos.by_end.first().filter(|_| self.at_level_4())?;
+        // A memo without an end overflows.
+        let at = until.0.checked_next_multiple_of(SWEEP_INTERVAL_MS);
+        at.map(Timestamp)
+    }
+
     /// Forgets memos that have ended, the oldest of the whole cluster first. Called with twice as many as
-    /// a command can make, so that they never pile up, and an idle cluster has nothing to do.
+    /// a command can make, so that they never pile up.
     pub(in super::super) fn forget_ended(&mut self, most: usize) {
         for _ in 0..most {
             match self.memos.by_end.first() {

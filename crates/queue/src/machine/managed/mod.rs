@@ -11,6 +11,7 @@ mod delete;
 mod deliver;
 pub(super) mod digest;
 mod documents;
+mod expiry;
 mod fail;
 mod lane;
 mod load;
@@ -44,6 +45,7 @@ use arrival_order::ArrivalOrder;
 pub(super) use blame::Abandonment;
 pub(super) use dead_letters::DeadLetters;
 pub(super) use documents::Documents;
+use expiry::AgeIndex;
 pub(super) use fail::Failure;
 pub(super) use lane::Lane;
 pub(super) use load::{LoadingQueues, is_lease};
@@ -73,6 +75,8 @@ pub(super) struct Managed {
     pub(super) shares_turn: bool,
     /// The one of those that may be delivered.
     pub(super) unkeyed_shown: Option<Place>,
+    /// From level 4, if it has a retention period.
+    pub(super) ages: Option<AgeIndex>,
     /// How many queues have it as their dead-letter queue.
     pub(super) feeders: u32,
 }
@@ -116,6 +120,7 @@ impl Managed {
             by_arrival: ArrivalOrder::default(),
             shares_turn: false,
             unkeyed_shown: None,
+            ages: None,
             feeders: 0,
         }
     }
@@ -174,6 +179,7 @@ impl Machine {
     /// Serves those who wait for what a command or an event has freed without making anything ready: a
     /// place in flight, a turn, a token.
     pub(super) fn serve_freed(&mut self, out: &mut crate::Outcome) {
+        self.expire_returned(out);
         while let Some(tube) = self.freed.pop_first() {
             self.offer(tube, out);
         }

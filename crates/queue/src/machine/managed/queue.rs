@@ -132,6 +132,7 @@ impl Machine {
         }
         self.reindex_unkeyed(tube);
         self.look_at_age(tube);
+        self.reindex_ages(tube);
         self.show_lanes();
         self.offer(tube, out);
         Told::Set { version }

@@ -15,6 +15,7 @@ pub(in super::super) struct Report {
     pub(in super::super) records: Vec<(TubeId, Record)>,
     pub(in super::super) timings: Vec<Timing>,
     pub(in super::super) counted: Totals,
+    pub(in super::super) excused: u64,
 }
 
 impl Machine {
@@ -38,6 +39,9 @@ impl Machine {
             return;
         };
         let (number, started, at) = (job.reserves, hold.since, self.meta.now);
+        if outcome == AttemptOutcome::Interrupted {
+            self.report.excused = self.report.excused.saturating_add(1);
+        }
         let has_run = matches!(
             outcome,
             AttemptOutcome::Done
@@ -77,10 +81,12 @@ impl Machine {
         let Some(message) = self.message(id) else {
             return;
         };
+        let job = self.jobs.get(id).filter(|_| self.at_level_4());
         let exit = Some(Exit {
             reason,
             created: message.created,
             priority: message.priority,
+            ttr: job.map(|job| job.ttr).unwrap_or_default(),
             attempts: message.attempt,
             failures: message.failures,
             error: message.error,

@@ -1,4 +1,5 @@
-//! How old messages may become.
+//! When the retention period of a message starts, and how it is enforced below feature level 4: by sampling.
+//! `expiry` enforces it from that level.
 
 use trellis_types::{
     JobId, Seconds, Timestamp, TubeName,
@@ -23,7 +24,7 @@ const LOOKS: u64 = 64;
 impl Machine {
     /// Sees to it that a queue with a bound for the age of its messages looks at them some time.
     pub(in super::super) fn look_at_age(&mut self, tube: TubeId) {
-        let Some(managed) = self.managed(tube) else {
+        let Some(managed) = self.managed(tube).filter(|_| !self.at_level_4()) else {
             return;
         };
         let at = managed.counters.retain_at;
@@ -54,7 +55,7 @@ impl Machine {
         let retention = self
             .managed(tube)
             .and_then(|managed| managed.queue.policy.retention);
-        let Some(retention) = retention else {
+        let Some(retention) = retention.filter(|_| !self.at_level_4()) else {
             self.set_look(tube, Timestamp(0));
             return;
         };
@@ -153,16 +154,25 @@ impl Machine {
         let Some(tube) = self.tube_named(name) else {
             return 0;
         };
+        let expiring = self
+            .waiting_since(tube)
+            .filter(|(since, _)| self.meta.retention_end(*since, retention) <= now);
+        u64::try_from(expiring.count()).unwrap_or(u64::MAX)
+    }
+
+    /// All messages of a tube that are not in flight, each with the start of its retention period.
+    pub(super) fn waiting_since<'a>(
+        &'a self,
+        tube: &'a Tube,
+    ) -> impl Iterator<Item = (Timestamp, JobId)> + 'a {
         let unkeyed = tube.ready.iter().map(|place| place.job);
         let unkeyed = unkeyed.filter(|job| !tube.shares_turn() && self.lane_of(*job).is_none());
         let keyed = tube.managed.iter().flat_map(|managed| &managed.keyed);
-        let expiring = unkeyed
+        unkeyed
             .chain(keyed.map(|(_, place)| place.job))
             .chain(tube.delayed.iter().map(|(_, job)| *job))
             .chain(tube.buried.values().copied())
-            .filter_map(|job| self.here_since(job))
-            .filter(|since| since.after(retention) <= now);
-        u64::try_from(expiring.count()).unwrap_or(u64::MAX)
+            .filter_map(|job| Some((self.here_since(job)?, job)))
     }
 
     /// Records the start of a message's retention period, now at the latest, before its delay is cut short or

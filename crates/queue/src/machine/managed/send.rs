@@ -1,5 +1,7 @@
 //! Taking messages in.
 
+use std::collections::BTreeMap;
+
 use trellis_types::{
     JobId, Seconds, TubeName,
     limits::JOB_MEMORY_BYTES,
@@ -48,14 +50,24 @@ impl Machine {
             return Told::Refused(Refusal::MemoryFull);
         }
 
+        // Accepting a later message of an ordered key would let it overtake the retry of a refused one.
+        let keeps_order = self.at_level_4() && self.is_fifo(tube);
+        let mut refused_keys = BTreeMap::new();
         let mut sent = Vec::with_capacity(send.messages.len());
         for (place, message) in (0_u32..).zip(&send.messages) {
             let before = taken.iter().find(|taken| taken.place == place).copied();
+            let key = message.key.as_ref().filter(|_| keeps_order);
             let outcome = match before {
                 Some(before) if before.duplicate => Sent::Duplicate(before.job),
                 Some(before) => Sent::New(before.job),
-                None => self.send_one(tube, message, out),
+                None => match key.and_then(|key| refused_keys.get(key)) {
+                    Some(refusal) => Sent::Refused(*refusal),
+                    None => self.send_one(tube, message, out),
+                },
             };
+            if let (Some(key), Sent::Refused(refusal)) = (key, outcome) {
+                refused_keys.insert(key, refusal);
+            }
             if let (None, Sent::New(job) | Sent::Duplicate(job)) = (before, outcome) {
                 taken.push(Remembered {
                     place,
@@ -170,8 +182,11 @@ impl Machine {
         if let Some(imported) = imported {
             self.import_failures(id, imported, message.delay_ms);
         }
+        let own_ttr = message.ttr.filter(|_| self.at_level_4());
         let ttr = match self.at_level_3() {
-            true => imported.and_then(|it| it.timeout).unwrap_or(FOLLOWS_QUEUE),
+            true => own_ttr
+                .or(imported.and_then(|it| it.timeout))
+                .unwrap_or(FOLLOWS_QUEUE),
             false => self.processing_timeout(tube),
         };
         let delay = Seconds(u32::try_from(message.delay_ms.div_ceil(1_000)).unwrap_or(u32::MAX));

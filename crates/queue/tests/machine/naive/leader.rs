@@ -63,6 +63,8 @@ impl Naive {
             // It knows no other groups, and no queues.
             LeaderCommand::Tick
             | LeaderCommand::RecordFault
+            | LeaderCommand::RecordQueueFault(_)
+            | LeaderCommand::SkipIds(_)
             | LeaderCommand::ConfirmHealth(_)
             | LeaderCommand::JoinGroups(_)
             | LeaderCommand::SetRouting(_) => {}

@@ -74,33 +74,40 @@ fn a_plain_tube_is_cleared_and_its_jobs_are_moved() {
 
 #[test]
 fn a_dead_letter_stays_if_its_queue_is_gone_or_takes_nothing() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "dead", Policy::default());
-    let policy = Policy {
-        max_retries: Some(0),
-        dead_letter_queue: Some(name("dead")),
-        ..Policy::default()
-    };
-    story.queue(ann, "mail", policy.clone());
-    let job = story.put(ann, "mail");
-    story.takes(ann, &["mail"]);
-    story.release(ann, job, 0, 0);
-    let closed = Policy {
-        closed: true,
-        ..policy
-    };
-    story.queue(ann, "mail", closed);
-    assert_eq!(
-        story.acts(ann, "dead", &[job], Action::Redrive),
-        Told::Acted(0)
-    );
-    story.drops(ann, "mail");
-    story.queue(ann, "mail", twice());
-    assert_eq!(
-        story.acts(ann, "dead", &[job], Action::Redrive),
-        Told::Acted(0)
-    );
-    assert_eq!(story.message(job).queue, name("dead"));
+    // From level 4, a queue that was created again takes the place of the original.
+    for (level, moved, queue) in [(3, 0, "dead"), (4, 1, "mail")] {
+        let (mut story, ann) = cluster_at(level);
+        story.queue(ann, "dead", Policy::default());
+        let policy = Policy {
+            max_retries: Some(0),
+            dead_letter_queue: Some(name("dead")),
+            ..Policy::default()
+        };
+        story.queue(ann, "mail", policy.clone());
+        let job = story.put(ann, "mail");
+        story.takes(ann, &["mail"]);
+        story.release(ann, job, 0, 0);
+        let closed = Policy {
+            closed: true,
+            ..policy
+        };
+        story.queue(ann, "mail", closed);
+        assert_eq!(
+            story.acts(ann, "dead", &[job], Action::Redrive),
+            Told::Acted(0)
+        );
+        story.drops(ann, "mail");
+        assert_eq!(
+            story.acts(ann, "dead", &[job], Action::Redrive),
+            Told::Acted(0)
+        );
+        story.queue(ann, "mail", twice());
+        assert_eq!(
+            story.acts(ann, "dead", &[job], Action::Redrive),
+            Told::Acted(moved)
+        );
+        assert_eq!(story.message(job).queue, name(queue));
+    }
 }
 
 #[test]

@@ -6,12 +6,14 @@ mod cluster_faults;
 mod deleting;
 mod history;
 mod keys;
+mod level_4;
 mod limits;
 mod memory;
 mod numbers;
 mod ordering;
 mod pulling;
 mod random;
+mod retention;
 mod retrying;
 mod sending;
 mod sqs;
@@ -62,6 +64,7 @@ fn message(body: &str) -> Message {
         imported: None,
         trailer_bytes: 0,
         in_turn: false,
+        ttr: None,
     }
 }
 

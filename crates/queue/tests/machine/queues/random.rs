@@ -98,6 +98,7 @@ fn a_message() -> impl Strategy<Value = Message> {
             |(priority, delay, order, key, dedup, imported, trailer_bytes, in_turn)| Message {
                 trailer_bytes,
                 in_turn,
+                ttr: in_turn.then_some(Seconds(2)),
                 imported,
                 priority: Priority(priority),
                 delay_ms: delay.saturating_sub(2_000),
@@ -294,6 +295,7 @@ proptest! {
     fn every_message_is_accounted_for_whatever_happens(
         steps in vec((0..1_500_u64, 0..4_usize, 0..14_u32, command()), 1..120),
         upgrade_at in prop_oneof![Just(0), 0..120_usize],
+        steps_at_level_3 in prop_oneof![Just(0), 0..120_usize],
     ) {
         let (mut story, ann) = cluster_at(2);
         let mut people = vec![ann, story.person(), story.person()];
@@ -301,16 +303,18 @@ proptest! {
         story.queue(ann, "a", twice());
         let mut now = 0;
         for (step, (ms, who, whim, command)) in steps.into_iter().enumerate() {
-            if step == upgrade_at {
-                // A restore raises the level in the image instead.
-                let restored = Machine::load(story.machine.rows().map(|mut row| {
-                    if let Row::Meta(meta) = &mut row {
-                        meta.raise_level(3);
-                    }
-                    row
-                }));
-                prop_assert_eq!(restored.unwrap().check(), Ok(()));
-                story.set(Setting::FeatureLevel(3));
+            for (level, at) in [(3, upgrade_at), (4, upgrade_at + steps_at_level_3)] {
+                if step == at {
+                    // A restore raises the level in the image instead.
+                    let restored = Machine::load(story.machine.rows().map(|mut row| {
+                        if let Row::Meta(meta) = &mut row {
+                            meta.raise_level(level);
+                        }
+                        row
+                    }));
+                    prop_assert_eq!(restored.unwrap().check(), Ok(()));
+                    story.set(Setting::FeatureLevel(level));
+                }
             }
             now += ms;
             story.at_ms(now);
@@ -326,6 +330,7 @@ proptest! {
                 5..9 => story.leader(LeaderCommand::ConfirmHealth(Timestamp(now))),
                 9 => story.set(Setting::JobsMax(10 + ms / 10)),
                 10 => story.set(Setting::ArchiveBytesMax(ms.saturating_sub(200))),
+                11 => story.leader(LeaderCommand::RecordQueueFault(name("a"))),
                 _ => {}
             }
             // `says` asserts the machine's own check after every entry.

@@ -84,6 +84,7 @@ impl From<&CountersRow> for pb::CountersRow {
             retain_at: row.counters.retain_at.0,
             unkeyed_turn: row.counters.unkeyed_turn,
             history_since: row.counters.history_since.0,
+            fault_sequence: row.counters.fault_sequence,
         }
     }
 }
@@ -101,6 +102,7 @@ pub(in super::super) fn counters_row(row: &pb::CountersRow) -> CountersRow {
             retain_at: Timestamp(row.retain_at),
             unkeyed_turn: row.unkeyed_turn,
             history_since: Timestamp(row.history_since),
+            fault_sequence: row.fault_sequence,
         },
     }
 }

@@ -40,6 +40,7 @@ fn send() -> Send {
         imported: None,
         trailer_bytes: 0,
         in_turn: false,
+        ttr: None,
     };
     let special = Message {
         priority: Priority(7),
@@ -54,6 +55,7 @@ fn send() -> Send {
         }),
         trailer_bytes: 1,
         in_turn: true,
+        ttr: Some(Seconds(9)),
         ..message.clone()
     };
     Send {

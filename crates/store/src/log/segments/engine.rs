@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use trellis_types::seeded::{Bug, planted};
 
 use super::super::engine::{LogEngine, Step};
+use super::active::ActiveFile;
 use super::group::{self, GROUP_HEAD, Layout};
 use super::index::{Index, Run};
 use super::line::Line;
@@ -32,6 +33,7 @@ pub(crate) struct Segments {
     index: RwLock<Index>,
     pen: Mutex<Pen>,
     spares: Spares,
+    active: ActiveFile,
 }
 
 /// Where the next group goes. Whoever writes has it.
@@ -72,7 +74,11 @@ impl Segments {
             .into_iter()
             .map(|(_, segment)| scan::scan(segment))
             .collect::<io::Result<_>>()?;
+        for segment in &scanned {
+            segment.check_length(options.segment_bytes)?;
+        }
         let chain = scan::judge(scanned)?;
+        ActiveFile::verify(dir, &chain)?;
         let index = replay(&chain)?;
         for path in begun {
             fs::remove_file(path)?;
@@ -103,6 +109,10 @@ impl Segments {
             )?),
             None => None,
         };
+        let active = ActiveFile::open(dir, options.sync)?;
+        if let Some((segment, whole)) = live.last() {
+            active.record(whole.first, segment.sectors)?;
+        }
         let sectors = u32::try_from(options.segment_bytes / SECTOR)
             .unwrap_or(u32::MAX)
             .max(1);
@@ -114,6 +124,7 @@ impl Segments {
         Ok(Self {
             sync: options.sync,
             sectors,
+            active,
             index: RwLock::new(index),
             pen: Mutex::new(Pen {
                 at: live.last().map_or(0, |(_, whole)| whole.end),
@@ -201,6 +212,7 @@ impl Segments {
             pen.file = Some(file);
             segment
         };
+        self.active.record(pen.group, segment.sectors)?;
         pen.live.push_back((segment.clone(), pen.group));
         pen.at = count;
         self.free(pen, oldest);

@@ -6,6 +6,7 @@
 //! spare, and is written again from its beginning. docs/adr/0007 has the reasons, and what was
 //! thought of crashes and damage.
 
+mod active;
 mod engine;
 mod group;
 mod index;

@@ -11,6 +11,7 @@ use crate::codec;
 
 /// Sectors looked at with one read.
 const READ: usize = 2048;
+const MIB: usize = 1024 * 1024;
 
 /// Sectors of one group outside of whole groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,29 @@ pub(super) struct Scanned {
     pub(super) whole: Option<Whole>,
     /// Behind the whole groups, as far as it belongs to later ones.
     pieces: Vec<Piece>,
+}
+
+impl Scanned {
+    /// Checks that a segment can have been created with its length, which a crash never changes. The length follows the
+    /// size of the volume, so it need not be the `configured` one.
+    pub(super) fn check_length(&self, configured: usize) -> io::Result<()> {
+        let unit = match configured.is_multiple_of(MIB) {
+            true => MIB as u64,
+            false => SECTOR as u64,
+        };
+        let bytes = self.segment.path.metadata()?.len();
+        // A group that exceeds a segment has a file of exactly its size.
+        let is_one_large_group = self.whole.is_some_and(|whole| {
+            whole.first == whole.last && u64::from(whole.end) * SECTOR as u64 == bytes
+        });
+        match bytes >= unit && (bytes.is_multiple_of(unit) || is_one_large_group) {
+            true => Ok(()),
+            false => Err(codec::invalid(format!(
+                "{} has {bytes} bytes, which is not the length of a segment",
+                self.segment.name()
+            ))),
+        }
+    }
 }
 
 /// Whole groups, one behind the other without a hole.

@@ -65,8 +65,14 @@ impl Place {
         Segments::open(self.path(), &self.options)
     }
 
-    /// What a kill leaves.
+    /// The segments that a kill leaves. Alone, they are a log as earlier releases wrote it.
     fn image(&self) -> Image {
+        let mut image = self.all_files();
+        image.remove(Path::new(super::active::NAME));
+        image
+    }
+
+    fn all_files(&self) -> Image {
         // A spare may come or go meanwhile.
         for _ in 0..1000 {
             let files: io::Result<Image> = fs::read_dir(self.path())

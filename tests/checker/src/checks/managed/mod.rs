@@ -4,6 +4,7 @@ mod accounting;
 mod blame;
 mod history;
 mod order;
+mod retention;
 mod timing;
 mod trace;
 mod webhooks;
@@ -37,6 +38,12 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
                 webhooks::replaced(&trace),
                 webhooks::starved(&trace),
                 webhooks::url_changes(&trace, coverage),
+            ]);
+        }
+        if trace.level >= 4 {
+            results.extend([
+                retention::not_delivered(&trace, coverage),
+                retention::discarded(&trace, coverage),
             ]);
         }
         findings.extend(results.into_iter().filter_map(Result::err));

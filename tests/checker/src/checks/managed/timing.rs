@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// The fault number of a restore, which ends all deliveries.
-const RESTORE: u32 = 47;
+pub(super) const RESTORE: u32 = 47;
 
 fn due(life: &Life<'_>) -> Nanos {
     life.sending + u64::from(life.plan.delay_s) * SECOND

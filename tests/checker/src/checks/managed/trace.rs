@@ -19,6 +19,8 @@ pub(super) struct Trace<'a> {
     pub(super) events: &'a [(Nanos, Event)],
     pub(super) scenario: &'a Scenario,
     pub(super) strict: bool,
+    /// The feature level at which the scenario began.
+    pub(super) level: u32,
     /// The messages whose sending began.
     pub(super) messages: Vec<Life<'a>>,
     /// When the operation began and when it was acknowledged.
@@ -78,6 +80,7 @@ impl<'a> Trace<'a> {
             events,
             scenario,
             strict: *level >= STRICT_FROM,
+            level: *level,
             messages: Vec::new(),
             operated: None,
         };
@@ -233,6 +236,7 @@ impl<'a> Trace<'a> {
                 _ if seen.did(Action::Unavailable, Nanos::MAX) => {
                     "deliveries to webhooks during an outage"
                 }
+                _ if seen.did(Action::Throttle, Nanos::MAX) => "deliveries to overloaded webhooks",
                 _ => "deliveries to webhooks",
             };
             count(coverage, what, 1);

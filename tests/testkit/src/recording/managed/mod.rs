@@ -4,6 +4,7 @@ mod callers;
 mod context;
 mod history;
 mod http;
+mod limits;
 mod operator;
 mod producer;
 mod receiver;

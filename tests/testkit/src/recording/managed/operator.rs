@@ -20,7 +20,7 @@ use super::{
     context::Context,
     history,
     http::{Request, Response, messages, number},
-    producer, receiver, workers,
+    limits, producer, receiver, workers,
 };
 
 const POLL: Duration = Duration::from_millis(400);
@@ -52,6 +52,9 @@ pub(super) async fn play<P: Place>(context: &Arc<Context<P>>) -> Result<(), Stri
     };
     if context.level >= 3 && context.number % 4 == 3 {
         operator.separate_callers().await?;
+    }
+    if context.level >= 4 && context.number % 8 == 2 {
+        operator.refuse_part_of_a_batch().await?;
     }
     operator.create_queues().await?;
     if !scenario.backlog {
@@ -111,6 +114,13 @@ impl<P: Place> Operator<'_, P> {
         callers::play(self.context, &queue, &dead).await?;
         self.delete(&queue).await?;
         self.delete(&dead).await
+    }
+
+    async fn refuse_part_of_a_batch(&self) -> Result<(), String> {
+        let queue = self.context.name("small");
+        self.create(&queue, &limits::settings()).await?;
+        limits::play(self.context, &queue).await?;
+        self.delete(&queue).await
     }
 
     async fn create_queues(&mut self) -> Result<(), String> {

@@ -11,6 +11,7 @@ use std::{
 use tokio::{
     io::{AsyncWriteExt, BufReader},
     net::{TcpSocket, TcpStream},
+    sync::Semaphore,
     task::JoinSet,
     time::sleep,
 };
@@ -67,8 +68,13 @@ pub(super) fn start<P: Place>(
     let initial = consumer == Consumer::Webhook;
     let outage = context.scenario.outage.filter(|_| initial);
     let (from, own) = (context.shared.now(), context.clone());
+    let capacity = context
+        .scenario
+        .capacity
+        .map_or(Semaphore::MAX_PERMITS, |it| it as usize);
+    let workers = Arc::new(Semaphore::new(capacity));
     let handler: Responder = Arc::new(move |webhook| {
-        let context = own.clone();
+        let (context, workers) = (own.clone(), workers.clone());
         Box::pin(async move {
             let (custom, prefix) = options(&context).unwrap_or_default();
             let id = webhook.id.strip_prefix(prefix);
@@ -88,6 +94,10 @@ pub(super) fn start<P: Place>(
                 failures: None,
                 timeout_s: None,
             });
+            let Ok(_worker) = workers.try_acquire() else {
+                context.handled(&task, Action::Throttle);
+                return (429, None);
+            };
             sleep(task.work).await;
             let age = (context.shared.now() - from) / MILLI;
             let down = outage.filter(|it| (it.start_ms..it.start_ms + it.length_ms).contains(&age));

@@ -1,3 +1,4 @@
+use super::super::active;
 use super::*;
 
 /// Some segments with groups of one sector and of three, none of which is a spare.
@@ -104,15 +105,15 @@ fn a_write_that_landed_elsewhere_is_refused() {
 
 #[test]
 fn a_file_that_is_missing_is_noticed() {
-    let (_place, image, _) = full();
-    let mut live: Vec<_> = heads(&image)
+    let (place, segments, _) = full();
+    let image = place.all_files();
+    let mut live: Vec<_> = heads(&segments)
         .into_iter()
         .map(|it| (it.2.group, it.0))
         .collect();
     live.sort();
     live.dedup_by(|one, other| one.1 == other.1);
-    // Without the last one it is an older log; the state, which was never ahead, will tell.
-    for (_, path) in &live[..live.len() - 1] {
+    for (_, path) in &live {
         let mut spoilt = image.clone();
         spoilt.remove(path);
         assert!(is_refused(&spoilt), "without {path:?}");
@@ -127,12 +128,80 @@ fn a_file_that_is_missing_is_noticed() {
 
 #[test]
 fn a_file_that_was_cut_off_is_noticed() {
-    let (_place, image, _) = full();
-    let first = heads(&image)[0].0.clone();
-    for len in [0, 1, 511, 512, 1_000, 3_000] {
-        let mut spoilt = image.clone();
-        spoilt.get_mut(&first).unwrap().truncate(len);
-        assert!(is_refused(&spoilt), "{len} bytes left");
+    let (place, segments, _) = full();
+    let image = place.all_files();
+    // Cuts at every sector that is in use, and within it.
+    for (path, sector, _) in heads(&segments) {
+        for len in [0, 1, 511].map(|more| sector * SECTOR + more) {
+            let mut spoilt = image.clone();
+            spoilt.get_mut(&path).unwrap().truncate(len);
+            assert!(is_refused(&spoilt), "{len} bytes left of {path:?}");
+        }
+    }
+}
+
+#[test]
+fn an_older_copy_of_the_segments_is_noticed() {
+    let place = Place::new();
+    let log = place.open();
+    put(&log, 0, b"x");
+    let older = place.image();
+    for index in 1..=SECTORS as u64 {
+        put(&log, index, b"x");
+    }
+    let mut spoilt = place.all_files();
+    spoilt.retain(|path, _| path == Path::new(active::NAME));
+    spoilt.extend(older);
+    assert!(is_refused(&spoilt));
+}
+
+#[test]
+fn a_damaged_record_of_the_active_segment_is_refused() {
+    let (place, _, _) = full();
+    let damages: [fn(&mut Vec<u8>); 3] = [|it| it[9] ^= 1, |it| it.truncate(100), Vec::clear];
+    for damage in damages {
+        let mut spoilt = place.all_files();
+        damage(spoilt.get_mut(Path::new(active::NAME)).unwrap());
+        assert!(is_refused(&spoilt));
+    }
+}
+
+/// The process may end before it updates the record, and an earlier release never does.
+#[test]
+fn an_outdated_record_of_the_active_segment_is_accepted() {
+    let place = Place::new();
+    let log = place.open();
+    put(&log, 0, b"x");
+    let record = place.all_files()[Path::new(active::NAME)].clone();
+    for index in 1..60 {
+        put(&log, index, b"x");
+        remove(&log, 0, index);
+        let mut image = place.image();
+        image.insert(active::NAME.into(), record.clone());
+        assert_eq!(Place::of(&image).held(), held(&log));
+    }
+}
+
+#[test]
+fn a_truncated_segment_of_an_earlier_release_is_noticed() {
+    const MIB: usize = 1024 * 1024;
+    let mut place = Place::new().without_syncs();
+    place.options.segment_bytes = MIB;
+    let log = place.open();
+    for index in 0..9 {
+        put(&log, index, b"x");
+    }
+    drop(log);
+    fs::remove_file(place.path().join(active::NAME)).unwrap();
+    let (path, ..) = &heads(&place.image())[0];
+    let file = fs::File::options()
+        .write(true)
+        .open(place.path().join(path));
+    let file = file.unwrap();
+    for sectors in [8, 1, 0] {
+        file.set_len(sectors * SECTOR as u64).unwrap();
+        let error = place.try_open().err().expect("a refusal");
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
     }
 }
 

@@ -1,0 +1,142 @@
+//! What makes a queue behave as SQS clients expect, whichever interface creates it.
+
+use serde::{Deserialize, Serialize};
+use trellis_queue::managed::{Exhausted, PerKey, Policy};
+use trellis_types::{Seconds, TubeName};
+use utoipa::ToSchema;
+
+use crate::{
+    error::Problem,
+    fields::{integer, present, within},
+};
+
+/// The end of the name of a FIFO queue.
+pub const FIFO_SUFFIX: &str = ".fifo";
+/// The limit and default of `MaximumMessageSize`.
+pub const MESSAGE_BYTES_MAX: u32 = 1024 * 1024;
+/// The limit of `DelaySeconds`.
+pub const DELAY_SECONDS_MAX: u32 = 900;
+/// The limit of `ReceiveMessageWaitTimeSeconds`.
+pub const WAIT_SECONDS_MAX: u32 = 20;
+const RETENTION_DEFAULT: Seconds = Seconds(4 * 86_400);
+
+/// The settings that apply only to SQS requests. In a change, omitted ones keep their value.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, expecting = "an object with SQS settings")]
+pub struct SqsSettings {
+    /// `DelaySeconds`. Default: 0.
+    #[serde(
+        default,
+        deserialize_with = "integer",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = u32, required = false, maximum = 900)]
+    pub delay_s: Option<u32>,
+    /// `ReceiveMessageWaitTimeSeconds`. Default: 0.
+    #[serde(
+        default,
+        deserialize_with = "integer",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = u32, required = false, maximum = 20)]
+    pub wait_s: Option<u32>,
+    /// `MaximumMessageSize`. Default: 1048576.
+    #[serde(
+        default,
+        deserialize_with = "integer",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = u32, required = false, minimum = 1_024, maximum = 1_048_576)]
+    pub max_message_bytes: Option<u32>,
+    /// Whether a `processing_timeout_s` of 1 stands for a `VisibilityTimeout` of 0.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = bool, required = false)]
+    pub zero_visibility: Option<bool>,
+    /// `ContentBasedDeduplication`, in a FIFO queue.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = bool, required = false)]
+    pub content_dedup: Option<bool>,
+    /// Whether `DeduplicationScope` is `messageGroup`, in a FIFO queue.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = bool, required = false)]
+    pub dedup_per_group: Option<bool>,
+    /// Whether `FifoThroughputLimit` is `perMessageGroupId`, in a FIFO queue. It requires `dedup_per_group`.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = bool, required = false)]
+    pub throughput_per_group: Option<bool>,
+}
+
+impl SqsSettings {
+    pub(crate) fn check_ranges(&self) -> Result<(), Problem> {
+        for (field, value, allowed) in [
+            ("sqs.delay_s", self.delay_s, 0..=DELAY_SECONDS_MAX),
+            ("sqs.wait_s", self.wait_s, 0..=WAIT_SECONDS_MAX),
+            (
+                "sqs.max_message_bytes",
+                self.max_message_bytes,
+                1_024..=MESSAGE_BYTES_MAX,
+            ),
+        ] {
+            value
+                .map(|value| within(field, value, allowed))
+                .transpose()?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether SQS clients take a queue of this name for a FIFO queue.
+pub fn has_fifo_name(name: &TubeName) -> bool {
+    name.as_str().ends_with(FIFO_SUFFIX)
+}
+
+/// The policy of a new SQS queue. The default retention would discard the old jobs of a tube that `has_jobs`.
+pub fn default_policy(name: &TubeName, has_jobs: bool) -> Policy {
+    let policy = Policy {
+        retention: (!has_jobs).then_some(RETENTION_DEFAULT),
+        ..Policy::default()
+    };
+    converted_policy(name, policy, false)
+}
+
+/// Gives an existing queue the retries and the order of SQS. It keeps its limits, retention and dead-letter queue.
+pub fn converted_policy(name: &TubeName, policy: Policy, has_dead_letter_queue: bool) -> Policy {
+    Policy {
+        max_retries: policy.max_retries.filter(|_| has_dead_letter_queue),
+        retry_delay: Seconds(0),
+        exhausted: Some(Exhausted::Bury),
+        per_key: PerKey {
+            ordered: policy.per_key.ordered || has_fifo_name(name),
+            fair: true,
+            ..policy.per_key
+        },
+        ..policy
+    }
+}
+
+/// How a queue would drop or reorder messages in a way that no SQS attribute shows, if it would.
+pub fn mismatch(name: &TubeName, policy: &Policy) -> Option<&'static str> {
+    if policy.drops_failures() {
+        Some("drops messages that exhaust their retries")
+    } else if has_fifo_name(name) && !policy.per_key.ordered {
+        Some("does not keep the order of message groups")
+    } else {
+        None
+    }
+}

@@ -1,0 +1,148 @@
+//! Translates the attributes of an SQS queue into the API's settings.
+
+use std::ops::RangeInclusive;
+
+use serde_json::{Map, Value, json};
+use trellis_api::sqs::{DELAY_SECONDS_MAX, FIFO_SUFFIX, MESSAGE_BYTES_MAX, WAIT_SECONDS_MAX};
+
+/// The key of the SQS-only settings among the settings of a queue.
+pub(crate) const SQS: &str = "sqs";
+
+const NAMES: &str = "ContentBasedDeduplication, DeduplicationScope, DelaySeconds, FifoQueue, FifoThroughputLimit, \
+    MaximumMessageSize, MessageRetentionPeriod, ReceiveMessageWaitTimeSeconds, RedrivePolicy or VisibilityTimeout";
+
+/// The settings that one attribute of `queue` stands for. Those of [`SQS`] are in an object of that name. As in SQS, any
+/// value may be a string.
+pub(crate) fn translate(
+    queue: &str,
+    name: &str,
+    value: &Value,
+) -> Result<Map<String, Value>, String> {
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned);
+    let number = |allowed| number(name, &text, allowed);
+    let is_second = |words: [&str; 2]| {
+        let position = words
+            .iter()
+            .position(|word| word.eq_ignore_ascii_case(&text));
+        let invalid = || format!("{name} is {text:?}; expected {}", words.join(" or "));
+        position.map(|position| position == 1).ok_or_else(invalid)
+    };
+    let flag = || is_second(["false", "true"]);
+    let settings = match name {
+        "DelaySeconds" => json!({ SQS: { "delay_s": number(0..=DELAY_SECONDS_MAX)? } }),
+        "ReceiveMessageWaitTimeSeconds" => {
+            json!({ SQS: { "wait_s": number(0..=WAIT_SECONDS_MAX)? } })
+        }
+        "MaximumMessageSize" => {
+            json!({ SQS: { "max_message_bytes": number(1_024..=MESSAGE_BYTES_MAX)? } })
+        }
+        "MessageRetentionPeriod" => json!({ "retention_s": number(60..=1_209_600)? }),
+        "VisibilityTimeout" => {
+            let seconds = number(0..=43_200)?;
+            json!({ "processing_timeout_s": seconds.max(1), SQS: { "zero_visibility": seconds == 0 } })
+        }
+        "RedrivePolicy" => redrive_policy(&text).map_err(|reason| format!("{name}: {reason}"))?,
+        "FifoQueue" if flag()? == queue.ends_with(FIFO_SUFFIX) => json!({}),
+        "FifoQueue" => {
+            return Err(format!(
+                "FifoQueue must be true if, and only if, the name ends with {FIFO_SUFFIX}"
+            ));
+        }
+        "ContentBasedDeduplication" => json!({ SQS: { "content_dedup": flag()? } }),
+        "DeduplicationScope" => {
+            json!({ SQS: { "dedup_per_group": is_second(["queue", "messageGroup"])? } })
+        }
+        "FifoThroughputLimit" => {
+            json!({ SQS: { "throughput_per_group": is_second(["perQueue", "perMessageGroupId"])? } })
+        }
+        _ => return Err(format!("unknown attribute {name:?}; expected {NAMES}")),
+    };
+    Ok(settings.as_object().cloned().unwrap_or_default())
+}
+
+/// Adds the result of [`translate`] for `attribute` to `settings`.
+pub(crate) fn merge(
+    settings: &mut Map<String, Value>,
+    attribute: &str,
+    more: Map<String, Value>,
+) -> Result<(), String> {
+    for (key, value) in more {
+        match (settings.get_mut(&key), value) {
+            (Some(Value::Object(known)), Value::Object(parts)) => known.extend(parts),
+            (Some(_), _) => {
+                return Err(format!(
+                    "{key} is set twice, the second time by {attribute}"
+                ));
+            }
+            (None, value) => drop(settings.insert(key, value)),
+        }
+    }
+    Ok(())
+}
+
+fn number(name: &str, text: &str, allowed: RangeInclusive<u32>) -> Result<u32, String> {
+    let number = text.parse().ok().filter(|number| allowed.contains(number));
+    number.ok_or_else(|| {
+        format!(
+            "{name} is {text:?}; expected {} to {}",
+            allowed.start(),
+            allowed.end()
+        )
+    })
+}
+
+/// The target may be an ARN or just a name. An empty text removes the policy.
+fn redrive_policy(text: &str) -> Result<Value, String> {
+    #[derive(serde::Deserialize)]
+    #[serde(rename_all = "camelCase", deny_unknown_fields)]
+    struct RedrivePolicy {
+        dead_letter_target_arn: String,
+        max_receive_count: Option<Value>,
+    }
+    if text.is_empty() {
+        return Ok(json!({ "dead_letter_queue": null, "max_retries": null }));
+    }
+    let policy: RedrivePolicy = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let count = policy.max_receive_count.unwrap_or(json!(10));
+    let count = count
+        .as_str()
+        .map_or_else(|| count.to_string(), str::to_owned);
+    let count = number("maxReceiveCount", &count, 1..=1_000)?;
+    let queue = policy.dead_letter_target_arn.rsplit(':').next();
+    Ok(json!({ "dead_letter_queue": queue, "max_retries": count - 1 }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redrive_policy_may_be_a_table_or_json_with_a_name_or_an_arn() {
+        let text = r#"{"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead", "maxReceiveCount": "5"}"#;
+        for value in [
+            json!(text),
+            json!({"deadLetterTargetArn": "dead", "maxReceiveCount": 5}),
+        ] {
+            assert_eq!(
+                translate("q", "RedrivePolicy", &value).map(Value::from),
+                Ok(json!({"dead_letter_queue": "dead", "max_retries": 4}))
+            );
+        }
+    }
+
+    #[test]
+    fn errors_name_the_attribute() {
+        for (name, value) in [
+            ("DelaySeconds", json!(901)),
+            ("VisibilityTimeout", json!("soon")),
+            ("FifoQueue", json!(true)),
+            ("RedrivePolicy", json!({"maxReceiveCount": 5})),
+            ("Policy", json!("")),
+        ] {
+            let error = translate("q", name, &value).expect_err(name);
+            assert!(error.contains(name), "{error}");
+        }
+    }
+}

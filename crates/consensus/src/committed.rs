@@ -1,0 +1,96 @@
+//! Protects committed entries from a leader that lacks them.
+//!
+//! Raft assumes that disks lose nothing. If a node silently loses the end of its log, it can form a majority with a
+//! lagging node, and elect a leader without entries that were committed. Only a node that still has those entries can
+//! notice. openraft does not check, so this module does before each request is passed on.
+
+use std::sync::Arc;
+
+use openraft::{Raft, async_runtime::watch::WatchReceiver};
+use tonic::Status;
+
+use crate::{
+    Position, StateStore,
+    front::stopped,
+    raft::{LogId, StateMachine, TypeConfig, VoteOf},
+};
+
+#[derive(Clone)]
+pub(crate) struct CommitGuard {
+    pub(crate) raft: Raft<TypeConfig, StateMachine>,
+    pub(crate) store: Arc<dyn StateStore>,
+    /// What this node knew to be committed when it started. Raft's metrics are empty until its task runs.
+    pub(crate) at_start: Option<LogId>,
+}
+
+impl CommitGuard {
+    /// Refuses a request of the leader with this `vote`, and quarantines the node, if one of the leader's entries `ids`
+    /// proves that its log lacks a committed entry.
+    pub(crate) async fn check(
+        &self,
+        vote: VoteOf,
+        ids: impl Iterator<Item = LogId>,
+    ) -> Result<(), Status> {
+        let known = self.raft.data_metrics().borrow_watched().local_committed;
+        let conflict = known.max(self.at_start).and_then(|committed| {
+            let mut ids = ids;
+            Some((committed, ids.find(|id| contradicts(*id, committed))?))
+        });
+        let Some((committed, theirs)) = conflict else {
+            return Ok(());
+        };
+        // A deposed leader may have entries that were never committed. Raft rejects its request.
+        let is_current = self.raft.with_raft_state(move |it| vote >= *it.vote_ref());
+        if !is_current.await.map_err(stopped)? {
+            return Ok(());
+        }
+        let why = format!(
+            "the cluster has lost committed entries that this node still has: entry {} is committed, but the leader's \
+             log has entry {}",
+            Position::from(committed),
+            Position::from(theirs),
+        );
+        self.store.preserve(&why);
+        Err(Status::data_loss(why))
+    }
+}
+
+/// Whether no log can contain both entries. Within one log, IDs increase with the index.
+fn contradicts(one: LogId, other: LogId) -> bool {
+    one.cmp(&other) != one.index.cmp(&other.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_types::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn entries_contradict_each_other_if_terms_and_indexes_disagree() {
+        let id = |term, index| {
+            LogId::from(Position {
+                term,
+                leader: NodeId(1),
+                index,
+            })
+        };
+        for (term, index, expected) in [
+            (1, 9, false),
+            (2, 9, false),
+            (2, 10, false),
+            (2, 11, false),
+            (3, 11, false),
+            (3, 9, true),
+            (3, 10, true),
+            (1, 10, true),
+            (1, 11, true),
+        ] {
+            assert_eq!(
+                contradicts(id(term, index), id(2, 10)),
+                expected,
+                "{term}/{index}"
+            );
+        }
+    }
+}

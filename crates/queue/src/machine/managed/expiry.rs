@@ -1,0 +1,162 @@
+//! Retention from feature level 4: no message is delivered after its retention period, and it is discarded soon.
+//!
+//! A queue with a retention period indexes all its waiting messages by the start of that period, and has one timer for
+//! the oldest. An entry runs a bounded number of timers, so expired messages can remain for a few entries. Deliveries
+//! therefore check the age too. A message in flight is not in the index, and is discarded when its delivery ends.
+//!
+//! The index and the timer are derived from the rows. A message must leave the index before its start changes.
+
+use std::collections::BTreeSet;
+
+use trellis_types::{
+    JobId, Seconds, Timestamp,
+    seeded::{Bug, planted},
+};
+
+use super::{
+    super::{
+        Machine,
+        jobs::{Place, Standing},
+        tube::Tube,
+    },
+    Departure,
+};
+use crate::{DiscardReason, Outcome, TubeId};
+
+/// The waiting messages of a queue that has a retention period.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in super::super) struct AgeIndex {
+    /// By the start of their retention period.
+    messages: BTreeSet<(Timestamp, JobId)>,
+    /// When the first of them expires.
+    timer: Option<Timestamp>,
+}
+
+impl Machine {
+    /// The job that a reserve would get from this tube. An expired one blocks the tube until its timer has run.
+    pub(in super::super) fn next_to_deliver(&self, tube: &Tube) -> Option<Place> {
+        tube.first_deliverable().filter(|place| {
+            let timer = tube.managed.as_ref().and_then(|it| it.ages.as_ref()?.timer);
+            timer.is_none_or(|at| at > self.meta.now) || !self.is_expired(place.job)
+        })
+    }
+
+    /// Whether a message has exceeded its retention period. Always false below level 4.
+    pub(in super::super) fn is_expired(&self, job: JobId) -> bool {
+        let end = || {
+            let retention = self.retention_of(self.jobs.get(job)?.tube)?;
+            Some(self.meta.retention_end(self.here_since(job)?, retention))
+        };
+        end().is_some_and(|end| end <= self.meta.now)
+    }
+
+    fn retention_of(&self, tube: TubeId) -> Option<Seconds> {
+        let retention = self.managed(tube)?.queue.policy.retention?;
+        let retention = match planted(Bug::ExpiresEarly) {
+            true => Seconds(retention.0 / 2),
+            false => retention,
+        };
+        self.at_level_4().then_some(retention)
+    }
+
+    pub(in super::super) fn expire(&mut self, job: JobId, out: &mut Outcome) {
+        // It may have blocked the messages behind it.
+        self.freed.extend(self.queue_of(job));
+        self.report_discard(job, DiscardReason::Expired, out);
+        self.depart(job, Departure::Expired);
+    }
+
+    /// Runs the timer of a queue.
+    pub(in super::super) fn expire_oldest(&mut self, tube: TubeId, out: &mut Outcome) {
+        let oldest = self
+            .managed(tube)
+            .and_then(|managed| managed.ages.as_ref()?.messages.first().copied());
+        if let Some((_, job)) = oldest {
+            self.expire(job, out);
+        }
+    }
+
+    /// Discards the messages that expired during a delivery which has now ended.
+    pub(super) fn expire_returned(&mut self, out: &mut Outcome) {
+        for job in std::mem::take(&mut self.returned_expired) {
+            if self.is_expired(job) {
+                self.expire(job, out);
+            }
+        }
+    }
+
+    /// Adds a waiting message to the index of its queue, or removes it. Does nothing for any other job.
+    pub(in super::super) fn index_age(&mut self, job: JobId, present: bool) {
+        let waiting = self
+            .jobs
+            .get(job)
+            .filter(|it| it.standing != Standing::Reserved);
+        let is_indexed = |tube: &TubeId| self.managed(*tube).is_some_and(|it| it.ages.is_some());
+        let Some(tube) = waiting.map(|job| job.tube).filter(is_indexed) else {
+            return;
+        };
+        let entry = (self.here_since(job).unwrap_or_default(), job);
+        if let Some(ages) = self.ages_mut(tube) {
+            match present {
+                true => ages.messages.insert(entry),
+                false => ages.messages.remove(&entry),
+            };
+        }
+        self.set_expiry_timer(tube);
+    }
+
+    /// Follows a change of a queue's retention period. Reads all its messages if it had none.
+    pub(super) fn reindex_ages(&mut self, id: TubeId) {
+        let has_retention = self.retention_of(id).is_some();
+        self.set_expiry_timer(id);
+        let Some(tube) = self.tubes.get(id) else {
+            return;
+        };
+        if tube
+            .managed
+            .as_ref()
+            .is_none_or(|it| it.ages.is_some() == has_retention)
+        {
+            return;
+        }
+        let ages = has_retention.then(|| AgeIndex {
+            messages: self.waiting_since(tube).collect(),
+            timer: None,
+        });
+        if let Some(managed) = self.managed_mut(id) {
+            managed.ages = ages;
+        }
+        self.set_expiry_timer(id);
+    }
+
+    /// As [`Self::reindex_ages`], for all queues.
+    pub(in super::super) fn reindex_all_ages(&mut self) {
+        let queues = self.tubes.iter().filter(|(_, tube)| tube.managed.is_some());
+        for tube in queues.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.reindex_ages(tube);
+        }
+    }
+
+    fn set_expiry_timer(&mut self, tube: TubeId) {
+        let oldest = self
+            .managed(tube)
+            .and_then(|managed| managed.ages.as_ref()?.messages.first());
+        let timer = oldest
+            .zip(self.retention_of(tube))
+            .map(|((since, _), retention)| self.meta.retention_end(*since, retention));
+        let Some(ages) = self.ages_mut(tube) else {
+            return;
+        };
+        let before = std::mem::replace(&mut ages.timer, timer);
+        if before != timer {
+            if let Some(at) = before {
+                self.due.expiries.remove(&(at, tube));
+            }
+            self.due.expiries.extend(timer.map(|at| (at, tube)));
+        }
+    }
+
+    fn ages_mut(&mut self, tube: TubeId) -> Option<&mut AgeIndex> {
+        self.managed_mut(tube)?.ages.as_mut()
+    }
+}

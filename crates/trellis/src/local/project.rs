@@ -1,0 +1,25 @@
+//! `trellis local --apply`
+
+use std::{
+    io,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+/// Runs `trellis apply` against a local API port. Its report goes to standard error, because an ephemeral cluster
+/// reserves standard output for its addresses.
+pub(super) fn apply(file: &Path, api_port: u16) -> Result<(), String> {
+    let run = || {
+        Command::new(std::env::current_exe()?)
+            .args(["apply", "--api", &format!("127.0.0.1:{api_port}"), "--file"])
+            .arg(file)
+            .stdin(Stdio::null())
+            .stdout(io::stderr())
+            .status()
+    };
+    match run() {
+        Ok(status) if status.success() => Ok(()),
+        Ok(_) => Err(format!("cannot apply {}", file.display())),
+        Err(error) => Err(format!("cannot run `trellis apply`: {error}")),
+    }
+}
