@@ -43,7 +43,9 @@ pub(crate) fn translate(
             let seconds = number(0..=43_200)?;
             json!({ "processing_timeout_s": seconds.max(1), SQS: { "zero_visibility": seconds == 0 } })
         }
-        "RedrivePolicy" => redrive_policy(&text).map_err(|reason| format!("{name}: {reason}"))?,
+        "RedrivePolicy" => {
+            redrive_policy(queue, &text).map_err(|reason| format!("{name}: {reason}"))?
+        }
         "FifoQueue" if flag()? == queue.ends_with(FIFO_SUFFIX) => json!({}),
         "FifoQueue" => {
             return Err(format!(
@@ -94,7 +96,7 @@ fn number(name: &str, text: &str, allowed: RangeInclusive<u32>) -> Result<u32, S
 }
 
 /// The target may be an ARN or just a name. An empty text removes the policy.
-fn redrive_policy(text: &str) -> Result<Value, String> {
+fn redrive_policy(source: &str, text: &str) -> Result<Value, String> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct RedrivePolicy {
@@ -111,6 +113,11 @@ fn redrive_policy(text: &str) -> Result<Value, String> {
         .map_or_else(|| count.to_string(), str::to_owned);
     let count = number("maxReceiveCount", &count, 1..=1_000)?;
     let queue = policy.dead_letter_target_arn.rsplit(':').next();
+    if queue.is_some_and(|queue| queue.ends_with(FIFO_SUFFIX) != source.ends_with(FIFO_SUFFIX)) {
+        return Err(
+            "a queue and its dead-letter queue must both be FIFO or both standard".to_owned(),
+        );
+    }
     Ok(json!({ "dead_letter_queue": queue, "max_retries": count - 1 }))
 }
 
@@ -129,6 +136,8 @@ mod tests {
                 translate("q", "RedrivePolicy", &value).map(Value::from),
                 Ok(json!({"dead_letter_queue": "dead", "max_retries": 4}))
             );
+            let mixed = translate("q.fifo", "RedrivePolicy", &value);
+            assert!(mixed.is_err_and(|error| error.contains("both be FIFO")));
         }
     }
 

@@ -131,6 +131,16 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
             member.name
         ));
     }
+    if survivor.is_ahead() {
+        // The others have newer terms, but their logs lack committed entries.
+        let running = present.first();
+        return running.map(|(member, _)| {
+            format!(
+                "{} is still running: stop all other nodes first",
+                member.name
+            )
+        });
+    }
     let with_me = present.iter().map(|(member, _)| member.id).chain([me]);
     // Alone and quarantined: an earlier call ended before the quarantine did.
     let goes_on = survivor.quarantined().is_none() || !present.is_empty();
@@ -157,7 +167,7 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
         ));
     }
     match survivor.quarantined() {
-        Some(why) if !force && !survivor.is_ahead() => Some(format!(
+        Some(why) if !force => Some(format!(
             "this node is quarantined: {why}; recover another node, or pass --force"
         )),
         _ => None,
@@ -204,6 +214,7 @@ fn facts(survivor: &Survivor, cluster: &str, others: &Others) -> Value {
         "reserved": server.reserved,
         "delayed": server.delayed,
         "buried": server.buried,
+        "has_lost_entries": survivor.is_ahead(),
         "others": others.collect::<Vec<_>>(),
     })
 }
@@ -232,11 +243,19 @@ fn described(said: &Value, folder: &Path) -> String {
             of("says")
         ));
     }
+    let choice = match said["has_lost_entries"] == true {
+        true => {
+            "This node has committed entries that its cluster has lost, so recover it even if other logs are newer"
+        }
+        false => {
+            "If other nodes survive, run this command on each. Recover one that has entries that the cluster has lost, \
+             and otherwise the one whose log ends with the highest term, then index"
+        }
+    };
     lines.push_str(&match said["refused"].as_str() {
         Some(why) => format!("recovery refused: {why}\n"),
         None => format!(
-            "changes acknowledged after {} that did not reach this node will be lost. If other nodes survive, run \
-             this command on each and recover the one whose log ends with the highest term, then index.\nto recover \
+            "changes acknowledged after {} that did not reach this node will be lost. {choice}.\nto recover \
              this node: trellis recover --data-dir {} --give-up {}\n",
             text("last_at"),
             folder.display(),
