@@ -25,7 +25,7 @@ SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 # $(call driver,NAME) builds a program that runs a long suite. It is built apart from the server, whose features it would change.
 driver = $(CARGO) build --profile fast --package $(1) --bin $(1)
 
-.PHONY: help run test test-compat test-upgrade test-faults nightly check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check api-check memory-check sqs-check bench-sqs
+.PHONY: help run test test-compat test-upgrade test-faults nightly check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check api-check memory-check sqs-check bench-sqs
 
 define HELP
 Build and run
@@ -58,6 +58,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
                    sqs-check and seeded-bugs; about 4 hours, needs root
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
+  app-check        Run Laravel, Symfony and other workers behind HAProxy through restarts, crashes and a freeze; 4 minutes
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
@@ -111,7 +112,7 @@ TOOLS_main = test
 TOOLS_compat = clients
 TOOLS_upgrade = test
 TOOLS_faults = faults
-TOOLS_nightly = test
+TOOLS_nightly = clients
 
 test:
 	@$(INSTALL) nextest $(foreach tier,$(TIERS),$(TOOLS_$(tier)))
@@ -161,7 +162,7 @@ check-scripts:
 	@. tests/scripts/cache.sh; actionlint
 	@shellcheck --external-sources --severity=warning deploy/package.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
 		tests/scripts/packages.sh tests/scripts/server.sh tests/folders/level-3.sh
-	@. tests/scripts/cache.sh; for directory in tests/memory tests/openapi tests/sqs; do \
+	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/memory tests/openapi tests/sqs; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done
 
@@ -181,6 +182,10 @@ package:
 compose-check:
 	@$(INSTALL) build deploy
 	@$(SUITE_SERVER) TRELLIS_BIN="$$server" "$$BUILD_CACHE/deploy/bin/python" deploy/tests/compose_check.py $(ROUNDS)
+
+app-check:
+	@$(INSTALL) clients
+	@$(CARGO) test --package trellis-tests --test cluster -- --nocapture --test-threads 1 applications::full::
 
 api-check:
 	@$(INSTALL) build sqs

@@ -10,7 +10,7 @@ x-node: &node
   # trellis-0 provides the image. Parallel builds of one tag collide in Docker's containerd image store.
   pull_policy: never
   restart: unless-stopped
-  # Longer than drain_timeout_s.
+  # drain_timeout_s plus 15 s.
   stop_grace_period: 45s
   read_only: true
   cap_drop: [ALL]

@@ -52,6 +52,11 @@ class Settings(unittest.TestCase):
         keys = ("DISK_LOW_BYTES", "REJOIN", "PUSH_ALLOW", "LOG")
         self.assertEqual([found[f"TRELLIS_{key}"] for key in keys], ["10737418240", "false", "a,b", '$$(X) "y"'])
 
+    def test_the_grace_period_covers_the_drain_timeout(self) -> None:
+        for timeout, grace in ((30, 300), (600, 870), ("45", 315), ("2min", 390), ("1h 30m", 5670)):
+            spec = server_pod({"config": {"drain_timeout_s": timeout}})["spec"]
+            self.assertEqual(spec["terminationGracePeriodSeconds"], grace, timeout)
+
     def test_env_replaces_a_setting(self) -> None:
         manifests = render({"env": [{"name": "TRELLIS_ADMIN_AUTH", "value": "all"}]})
         for name, index in (("StatefulSet/trellis", 0), ("Job/trellis-upgrade-check", 1)):

@@ -233,12 +233,10 @@ fn what_a_worker_had_fails_with_its_connection_but_not_when_it_or_its_node_stops
         (totals == [0, 5]).then_some(()).ok_or(totals)
     });
 
-    // Its node is told to stop: so is it, and nothing has failed.
+    // A node that stops lets its worker finish, and nothing fails.
     let mut worker = Worker::of(&cluster, 2, &shift);
-    assert_eq!(bodies(&mut worker), all);
-    let node = cluster.pid(2).expect("a process");
-    kill_process(node, Signal::TERM).expect("it lives");
-    assert_eq!(worker.hears(), Err(Some(CloseCode::Away)));
+    finish_batch_during_stop(&cluster, &mut worker, 2);
+    send(&cluster, "q", 0..5);
     wait_for("its return", || {
         let seen = status(cluster.admin_address(2));
         seen.is_ok_and(|seen| seen["ready"] == true)
@@ -250,7 +248,45 @@ fn what_a_worker_had_fails_with_its_connection_but_not_when_it_or_its_node_stops
     // And one dies without a word.
     cluster.kill(1).expect("it lives");
     assert!(worker.hears().is_err());
-    assert_eq!(totals(&cluster, "q"), [0, 5]);
+    assert_eq!(totals(&cluster, "q"), [5, 5]);
+}
+
+/// Stops the node while the worker has a batch, which it can still settle before it is sent away.
+fn finish_batch_during_stop(cluster: &Cluster, worker: &mut Worker, node: u16) {
+    let (batch, ..) = worker.batch();
+    kill_process(cluster.pid(node).expect("a process"), Signal::TERM).expect("it lives");
+    wait_for("the drain", || {
+        let seen = status(cluster.admin_address(node)).map_err(|error| error.to_string())?;
+        (seen["draining"] == true)
+            .then_some(())
+            .ok_or(seen.to_string())
+    });
+    // Longer than a node keeps a connection without work.
+    std::thread::sleep(Duration::from_secs(3));
+    worker.say(&json!({"batch": batch}));
+    assert!(worker.hear()["results"].is_object());
+    assert_eq!(worker.hears(), Err(Some(CloseCode::Away)));
+}
+
+#[test]
+fn a_worker_finishes_a_batch_of_another_group_while_its_node_stops() {
+    let binary = trellis_binary().expect("the binary was built");
+    let cluster = Cluster::start_groups(&binary, 2, 3).expect("a cluster");
+    let rule = r#"{"pattern":"q","groups":[1]}"#;
+    let placed = ask_as(
+        cluster.admin_address(0),
+        "POST",
+        "/v1/routing",
+        &[],
+        rule,
+        PATIENCE,
+    );
+    assert_eq!(placed.expect("an answer").status, 200);
+    does(&cluster, 0, "PUT", "/queues/q", json!({}));
+    send(&cluster, "q", 0..2);
+    let mut worker = Worker::of(&cluster, 1, &[json!({"queue": "q", "max_batch_size": 1})]);
+    finish_batch_during_stop(&cluster, &mut worker, 1);
+    assert_eq!(totals(&cluster, "q"), [1, 0]);
 }
 
 #[test]

@@ -40,7 +40,8 @@ build_javascript() {
 }
 
 build_go() {
-    (cd "$here/go" && go build -o "$cache/go/go-beanstalk" . && go build -o "$cache/go/hanging" ./hanging)
+    (cd "$here/go" && go build -o "$cache/go/go-beanstalk" . && go build -o "$cache/go/hanging" ./hanging &&
+        go vet ./worker && go build -o "$cache/go/worker" ./worker) || return
     # The manual's examples use these packages, and compiling them would count against the test's time.
     go build net/http encoding/json
 }
@@ -49,7 +50,14 @@ build_java() {
     mvn --batch-mode --quiet --file "$here/java/pom.xml" "-Dtrellis.output=$cache/java" package
 }
 
+# PHP and Ruby have nothing to build, so they are only checked.
+build_scripts() {
+    for file in "$here"/php/*.php "$here"/php/laravel/*.php; do php -l "$file" || return; done
+    ruby -w -c "$here/ruby/worker.rb"
+}
+
+build scripts "$here"/php/*.php "$here"/php/laravel/*.php "$here/ruby/worker.rb"
 build python "$here/python/requirements.txt" "$here/python/requirements-exporter.txt"
 build javascript "$here/javascript/package.json"
-build go "$here"/go/*.* "$here"/go/hanging/*
+build go "$here"/go/*.* "$here"/go/hanging/* "$here"/go/worker/*
 build java "$here/java/pom.xml" "$here"/java/src/main/java/*.java

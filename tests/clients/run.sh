@@ -26,5 +26,13 @@ case ${1:-} in
         php "$here/php/laravel/artisan" mail:send
         exec php "$here/php/laravel/artisan" queue:work --tries=0
         ;;
-    *) echo "usage: ADDR=host:port run.sh greenstalk|aiostalk|pystalk|exporter|jackd|node-beanstalk|go-beanstalk|java-beanstalk-client|pheanstalk|beaneater|crashing-greenstalk|hanging-go-beanstalk|failing-laravel" >&2; exit 64 ;;
+    laravel-worker) exec php "$here/php/laravel/artisan" queue:work --tries=1 --quiet ;;
+    laravel-producer) exec php "$here/php/laravel/artisan" jobs:produce ;;
+    symfony-worker) exec php "$here/php/symfony.php" work ;;
+    symfony-producer) exec php "$here/php/symfony.php" produce ;;
+    greenstalk-worker) exec "$cache/python/bin/python" "$here/python/application/main.py" work ;;
+    greenstalk-producer) exec "$cache/python/bin/python" "$here/python/application/main.py" produce ;;
+    beaneater-worker) exec ruby "$here/ruby/worker.rb" ;;
+    go-beanstalk-worker) exec "$cache/go/worker" ;;
+    *) echo "usage: ADDR=host:port run.sh PROGRAM; tests/clients/README.md lists the programs" >&2; exit 64 ;;
 esac

@@ -209,3 +209,25 @@ fn rules(cluster: &Cluster, node: u16) -> (u64, String) {
         groups["rules"].to_string(),
     )
 }
+
+#[test]
+fn a_worker_finishes_a_job_of_another_group_after_its_node_has_died() {
+    let binary = trellis_binary().expect("the binary was built");
+    let cluster = Cluster::start_groups(&binary, 2, 3).expect("the groups get ready");
+    assert_eq!(place(&cluster, 0, "away", "1").status, 200);
+    let mut worker = Client::at_tube(cluster.address(0), &tube("away")).expect("a client");
+    let job = worker.put("work", 0).expect("a put");
+    assert_eq!(job.group().0, 1);
+    assert_eq!(
+        worker.reserve(10).expect("a reply").map(|it| it.0),
+        Some(job)
+    );
+    let mut retry = Client::at_tube(cluster.address(1), &tube("away")).expect("a client");
+    retry
+        .demand(&Request::Touch(job), &Reply::NotFound)
+        .expect("the job of a live worker is its own");
+    cluster.kill(0).expect("a running node");
+    retry
+        .demand(&Request::Touch(job), &Reply::Touched)
+        .expect("a takeover");
+}

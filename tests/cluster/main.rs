@@ -1,6 +1,7 @@
 //! Process tests of the cluster: the beanstalkd protocol, failover, membership, backups and upgrades.
 
 mod addresses;
+mod applications;
 mod backup;
 mod checked;
 mod clients;
@@ -17,6 +18,7 @@ mod proxy;
 mod secured;
 mod silence;
 mod small;
+mod takeover;
 mod talks;
 mod toolchain;
 mod troubles;

@@ -83,7 +83,7 @@ missing_packages() {
         faults) missing_tools ip=iproute2 iptables=iptables faketime=faketime mkfs.ext4=e2fsprogs unshare=util-linux ;;
         clients)
             missing_tools php=php-cli ruby=ruby go=golang-go javac=default-jdk-headless mvn=maven jq=jq
-            for package in php-pda-pheanstalk ruby-beaneater; do installed $package || echo $package; done
+            for package in php-pda-pheanstalk php-symfony-beanstalkd-messenger ruby-beaneater; do installed $package || echo $package; done
             # Not every release of Ubuntu has Laravel. On a fresh system apt knows no package yet, but Debian has it.
             installed php-laravel-framework || ! { grep -qx ID=debian /etc/os-release ||
                 apt-cache show php-laravel-framework 2>/dev/null | grep -q '^Package:'; } || echo php-laravel-framework

@@ -130,14 +130,22 @@ impl Nodes {
         self.nodes[node].kill().expect("it lived");
     }
 
+    /// Sends a signal to the node.
+    ///
+    /// # Panics
+    ///
+    /// It does not run.
+    pub fn signal(&self, node: usize, signal: rustix::process::Signal) {
+        self.nodes[node].signal(signal).expect("a running node");
+    }
+
     /// Tells the node to stop in good order and waits until it has.
     ///
     /// # Panics
     ///
     /// It is not running, or does not stop within 30 s.
     pub fn stop(&mut self, node: usize) -> ExitStatus {
-        let told = self.nodes[node].signal(rustix::process::Signal::TERM);
-        told.expect("a running node");
+        self.signal(node, rustix::process::Signal::TERM);
         self.wait_until_it_ends(node)
     }
 

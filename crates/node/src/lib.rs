@@ -34,7 +34,9 @@ mod reply_sink;
 mod server_stats;
 mod session;
 mod settings;
+mod shedding;
 mod spare_capacity;
+mod totals;
 pub mod upkeep;
 
 pub use answer::{Answer, Delivered, TubeStats};
@@ -43,7 +45,7 @@ pub use boot::*;
 pub use budget::Admitted;
 pub use call::{Call, Refer, Routed};
 pub use clock::{ClockReading, Clocks};
-pub use core::{Core, CoreParts, DoorState, LeadError, Unanswered, Worker};
+pub use core::{Core, CoreParts, DoorState, DrainGuard, LeadError, Unanswered, Worker};
 pub use counters::Counters;
 pub use environment::{Environment, WallClock};
 pub use groups::{
@@ -62,7 +64,7 @@ pub use queue_metrics::{BUCKET_BOUNDS_MS, Histogram, QueueMetrics, Times};
 pub use reply_sink::{CloseReason, ReplySink};
 pub use server_stats::ServerStats;
 pub use session::Session;
-pub use settings::{NodeSettings, Reads};
+pub use settings::{KeepReservations, NodeSettings, Reads};
 pub use trellis_consensus::{Owed, blocking};
 
 /// The two state machines of a node as values, for a search over everything that may happen to

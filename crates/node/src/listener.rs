@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use trellis_consensus::{Listener, Membership, Position};
-use trellis_queue::{LEVEL_3, Machine, Outcome, managed::Totals};
+use trellis_queue::{LEVEL_3, LEVEL_4, Machine, Outcome, managed::Totals};
 use trellis_types::Timestamp;
 
 use crate::{
@@ -18,7 +18,7 @@ pub struct CoreListener {
     /// Kept until the round is over: one write per connection and round.
     effects: Effects,
     puts_refused: bool,
-    at_level_3: bool,
+    level: u32,
 }
 
 impl CoreListener {
@@ -27,7 +27,7 @@ impl CoreListener {
             core,
             effects: Effects::default(),
             puts_refused: false,
-            at_level_3: false,
+            level: 0,
         }
     }
 
@@ -44,9 +44,11 @@ impl CoreListener {
 
 impl CoreListener {
     fn hear_of_level(&mut self, machine: &Machine) {
-        if !self.at_level_3 && machine.feature_level() >= LEVEL_3 {
-            self.at_level_3 = true;
-            self.core.origin.lock().outbound.identifies_workers = true;
+        let level = machine.feature_level();
+        if std::mem::replace(&mut self.level, level) != level {
+            let outbound = &mut self.core.origin.lock().outbound;
+            outbound.identifies_workers = level >= LEVEL_3;
+            outbound.has_orphans = level >= LEVEL_4;
         }
     }
 

@@ -10,7 +10,7 @@ use trellis_rpc::{
     Lane, MESSAGE_BYTES_MAX, PeerChannel, Peers,
     pb::{self, link_client::LinkClient},
 };
-use trellis_types::NodeId;
+use trellis_types::{NodeId, SessionId};
 
 /// What a core asks of other nodes. Over gRPC in a cluster, in-process in tests.
 pub trait PeerCalls: Send + Sync + 'static {
@@ -46,6 +46,12 @@ pub trait PeerCalls: Send + Sync + 'static {
         node: NodeId,
         request: pb::CensusRequest,
     ) -> BoxFuture<'static, Result<pb::CensusReply, Status>>;
+
+    /// Asks the node of a session whether it still has it.
+    fn has_session(
+        &self,
+        session: SessionId,
+    ) -> BoxFuture<'static, Result<pb::HasSessionReply, Status>>;
 }
 
 /// The peers of a real cluster, at the addresses that the membership names.
@@ -138,5 +144,21 @@ impl PeerCalls for GrpcPeers {
             .address(node)
             .and_then(|address| self.peers.peer(node, &address, Lane::Control));
         Box::pin(async move { Ok(client?.census(request).await?.into_inner()) })
+    }
+
+    fn has_session(
+        &self,
+        session: SessionId,
+    ) -> BoxFuture<'static, Result<pb::HasSessionReply, Status>> {
+        let node = session.origin.node;
+        let client = self
+            .address(node)
+            .and_then(|address| self.peers.peer(node, &address, Lane::Control));
+        Box::pin(async move {
+            Ok(client?
+                .has_session(pb::Session::from(session))
+                .await?
+                .into_inner())
+        })
     }
 }

@@ -306,6 +306,15 @@ impl Peer for PeerService {
             .map(Response::new)
     }
 
+    async fn has_session(
+        &self,
+        request: Request<pb::Session>,
+    ) -> Result<Response<pb::HasSessionReply>, Status> {
+        Ok(Response::new(
+            self.core()?.has_session(request.into_inner()),
+        ))
+    }
+
     async fn report(
         &self,
         request: Request<pb::ReportRequest>,

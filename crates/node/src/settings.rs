@@ -11,6 +11,8 @@ const READY_WITHIN_MAX: Duration = Duration::from_secs(5);
 pub struct NodeSettings {
     /// How long a silent node keeps its sessions (design 7). Equal on all nodes.
     pub node_lease: Duration,
+    /// How long reservations outlast the node of their client.
+    pub keep_reservations: KeepReservations,
     /// How long a command waits for a leader before its client is told (design 9).
     pub commit_timeout: Duration,
     /// How reads are served (design 8).
@@ -30,6 +32,16 @@ pub struct NodeSettings {
     pub election_timeout_max: Duration,
 }
 
+/// How long a worker that has lost its node can still finish its job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum KeepReservations {
+    /// For the node lease.
+    #[default]
+    Lease,
+    /// Until the job's TTR ends.
+    Ttr,
+}
+
 /// How reads are served.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
@@ -44,6 +56,7 @@ impl Default for NodeSettings {
     fn default() -> Self {
         Self {
             node_lease: Duration::from_secs(10),
+            keep_reservations: KeepReservations::Lease,
             commit_timeout: Duration::from_secs(5),
             reads: Reads::Linearizable,
             body_bytes_max: limits::BODY_BYTES_DEFAULT,

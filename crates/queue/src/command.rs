@@ -105,7 +105,17 @@ pub enum Command {
         /// The connection ended without a `quit`, while its node went on: in a queue that is a failure of
         /// what the client held.
         lost: bool,
+        /// The cluster has closed the connection, so the reservations that the client knows of are orphaned for at most
+        /// this many milliseconds. 0 releases them. Ignored below feature level 4.
+        keep_ms: u64,
     },
+    /// A `ReserveJob`, `Delete`, `Release`, `Bury` or `Touch` that first takes over the job's reservation if it is
+    /// orphaned or its node is suspended. If a session of another active node has it, the answer is
+    /// [`Answer::HeldBy`](crate::Answer::HeldBy), and the session's later commands in the batch are skipped. Feature
+    /// level 4.
+    Claim(Box<Command>),
+    /// Of the origin itself: keeps the tube until its current pause ends, even without references. Feature level 4.
+    KeepPause(TubeName),
     /// Of the origin itself: it has (`set`) or no longer has sessions that use or watch `tube`.
     /// Idempotent. Never Skipped.
     TubeRef {
@@ -135,6 +145,20 @@ pub enum Command {
     Undecodable,
 }
 
+impl Command {
+    /// The job of a command that [`Self::Claim`] can contain.
+    pub fn claimed_job(&self) -> Option<JobId> {
+        match self {
+            Self::ReserveJob { job }
+            | Self::Delete { job }
+            | Self::Release { job, .. }
+            | Self::Bury { job, .. }
+            | Self::Touch { job } => Some(*job),
+            _ => None,
+        }
+    }
+}
+
 /// Holds of a session that its client was not told of: it was given them when it had gone. Counts from
 /// feature level 2 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -160,6 +184,13 @@ pub enum LeaderCommand {
     ResumeOrigin(OriginId),
     /// The origin's lease is over: its waits go, then all its holds return.
     ExpireOrigin(OriginId),
+    /// As [`Self::ExpireOrigin`], but the reservations of beanstalkd clients are orphaned. Feature level 4.
+    OrphanOrigin {
+        /// The origin to end.
+        origin: OriginId,
+        /// When the orphaned reservations end at the latest.
+        until: Timestamp,
+    },
     /// Gives back what the origin was given after that moment: its delivery lease was over by then, so no
     /// client was told. Feature level 2.
     TakeBack {

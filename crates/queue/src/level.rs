@@ -14,8 +14,8 @@ pub const FEATURE_LEVEL: u32 = 4;
 /// attempt, ordered keys go by arrival, and the cluster finishes the deletion of a queue by itself.
 pub const LEVEL_3: u32 = 3;
 
-/// The level from which retention is exact, faults can be recorded for one queue, and a partly refused send keeps the
-/// order of its keys.
+/// The level from which retention is exact, faults can be recorded for one queue, a partly refused send keeps the
+/// order of its keys, and reservations and pauses outlast the sessions that the cluster ends.
 pub const LEVEL_4: u32 = 4;
 
 /// From this level on a hold has a moment at which it began, and a reservation that no client was told of
@@ -33,6 +33,7 @@ impl Command {
             Self::ReplaceDocument(replace) if replace.kind == DocumentKind::Task => LEVEL_3,
             Self::SetQueue(set) if set.policy.level() >= LEVEL_3 => LEVEL_3,
             Self::Identify(_) => LEVEL_3,
+            Self::Claim(_) | Self::KeepPause(_) => LEVEL_4,
             Self::Put { .. }
             | Self::Reserve { .. }
             | Self::ReserveJob { .. }

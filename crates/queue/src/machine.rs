@@ -12,6 +12,7 @@ mod kick;
 mod leader;
 mod managed;
 mod origin;
+mod orphans;
 mod pause;
 mod put;
 mod read;

@@ -101,6 +101,14 @@ pub enum Event {
         /// What it had been given.
         job: JobId,
     },
+    /// Another session has taken over this reservation of a suspended origin. If the client has not been told of it yet,
+    /// it is handled as [`Self::TakenBack`].
+    TakenOver {
+        /// The former holder.
+        session: SessionId,
+        /// The job.
+        job: JobId,
+    },
     /// The origin may send batches from now on.
     Opened(OriginId),
     /// The origin is over; so are its sessions.
@@ -182,6 +190,9 @@ pub enum Answer {
     Paused,
     /// No such job or tube, or not in the state or hand that the command needs.
     NotFound,
+    /// Nothing was done, because this session of another node has the job. If the session still exists, the reply is
+    /// `NOT_FOUND`; otherwise the command is submitted again when its reservation can be taken over.
+    HeldBy(SessionId),
     /// A bound of the cluster is reached, or puts are refused for want of disk.
     OutOfMemory,
     /// Another group takes new jobs of this tube, or none does for a moment.

@@ -158,7 +158,7 @@ pub struct TubeRow {
     pub id: TubeId,
     /// Its name, unique among tubes.
     pub name: TubeName,
-    /// Origins that have sessions using or watching it, ascending.
+    /// Origins that have sessions using or watching it, ascending. From level 4, the default origin keeps a paused tube.
     pub references: Vec<OriginId>,
     /// Length of the running pause; 0 if none.
     pub pause: Seconds,

@@ -116,6 +116,10 @@ pub(crate) struct Config {
     /// How long an unreachable node's clients keep their reservations, in milliseconds. From 2.5 × (`election_max_ms` +
     /// `heartbeat_ms` + 100), so that connections survive elections, to one hour.
     pub node_lease_ms: u64,
+    /// How long a worker whose node has failed can reconnect and finish its job: `lease` for `node_lease_ms`, or `ttr`
+    /// until the job's TTR ends. With `ttr`, a job whose worker has died too is delayed as long. Use the same value on
+    /// all nodes.
+    pub keep_reservations: String,
     /// How long a command waits for a majority before it fails, in milliseconds: 100 ms to one hour.
     pub commit_timeout_ms: u64,
     /// Interval between the leader's heartbeats, in milliseconds: 10 to 10,000.
@@ -142,7 +146,7 @@ pub(crate) struct Config {
     /// How long data sent to a client may remain unacknowledged, in seconds. Raised to the total keepalive time if that
     /// is longer.
     pub user_timeout_s: u64,
-    /// Maximum duration of a graceful shutdown, in seconds.
+    /// How long `SIGTERM` waits for requests and running jobs, in seconds. Exiting takes up to 15 s more.
     pub drain_timeout_s: u64,
     /// User to switch to after binding the ports. Empty: the user does not change.
     pub user: String,
@@ -200,6 +204,7 @@ impl Default for Config {
             memory_bytes_max: 0,
             reads: "linearizable".to_owned(),
             node_lease_ms: 10_000,
+            keep_reservations: "lease".to_owned(),
             commit_timeout_ms: 5_000,
             heartbeat_ms: 100,
             election_min_ms: 500,

@@ -5,6 +5,7 @@ mod protection;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
+use trellis_node::KeepReservations;
 use trellis_push::PushSettings;
 use trellis_types::limits;
 
@@ -58,6 +59,8 @@ pub(crate) struct Settings {
     pub reads_local: bool,
     /// How long a silent node keeps its sessions.
     pub node_lease: Duration,
+    /// How long reservations outlast the node of their client.
+    pub keep_reservations: KeepReservations,
     /// How long a command waits for a majority.
     pub commit_timeout: Duration,
     /// Interval of heartbeats.
@@ -222,6 +225,17 @@ impl Settings {
             0,
             limits::BODY_BYTES_MAX.into(),
         )? as u32;
+        let keep_reservations = match config.keep_reservations.as_str() {
+            "lease" => KeepReservations::Lease,
+            "ttr" => KeepReservations::Ttr,
+            other => {
+                return Err(Mistake::new(
+                    "keep_reservations",
+                    quoted(other),
+                    "lease or ttr",
+                ));
+            }
+        };
         let reads_local = match config.reads.as_str() {
             "linearizable" => false,
             "local" => true,
@@ -304,6 +318,7 @@ impl Settings {
             connections_max: connections as usize,
             memory_bytes_max,
             reads_local,
+            keep_reservations,
             node_lease: Duration::from_millis(lease),
             commit_timeout: Duration::from_millis(within(
                 "commit_timeout_ms",

@@ -65,6 +65,17 @@ pub struct SessionId {
     pub connection: ConnectionId,
 }
 
+impl SessionId {
+    /// The holder of an orphaned reservation, whose session the cluster has ended. No node has this origin.
+    pub const ORPHAN: Self = Self {
+        origin: OriginId {
+            node: NodeId(0),
+            run: Run(0),
+        },
+        connection: ConnectionId(1),
+    };
+}
+
 impl From<u64> for NodeId {
     fn from(id: u64) -> Self {
         Self(id)

@@ -9,6 +9,9 @@ use crate::history::{
 };
 use crate::standstill::{Standstill, Standstills};
 
+/// The faults in which a node stops with `SIGTERM`.
+const DRAINS: [u32; 2] = [8, 43];
+
 /// A whole history, its lines put together.
 #[derive(Debug)]
 pub struct Run {
@@ -414,6 +417,24 @@ impl Run {
             .any(|fault| numbers.contains(&fault.number) && fault.from <= to && from <= fault.to)
     }
 
+    /// Whether the cluster may have ended this session by `to`, so that its reservations are orphaned.
+    pub(crate) fn may_be_orphaned(&self, session: u64, from: Nanos, to: Nanos) -> bool {
+        let alive_until = self
+            .connections
+            .get(&session)
+            .map_or(0, |it| it.alive_until);
+        alive_until <= to && !self.is_quiet(from, to)
+    }
+
+    /// Whether `by` may take over a reservation of `holder` in this period. A live holder must have been suspended,
+    /// which takes a fault and does not affect the sessions of its own node.
+    pub(crate) fn may_take_over(&self, holder: u64, by: u64, from: Nanos, to: Nanos) -> bool {
+        let node = |session| self.connections.get(&session).map(|it| &it.node);
+        let is_elsewhere = node(holder) != node(by) || self.groups.are_several();
+        self.may_be_orphaned(holder, from, to)
+            || (is_elsewhere && !is_quiet(self.faults.iter(), 0, from, to))
+    }
+
     /// When the logs of these groups stood still.
     pub(crate) fn standstill(&self, groups: &[GroupId]) -> Standstills<'_> {
         let known = groups
@@ -423,8 +444,12 @@ impl Run {
     }
 
     /// Whether a `TIMED_OUT` to this reserve says that nothing was ready. A wait of a node that was
-    /// away ends beside a ready job; a poll never does, nor one who waits in several groups: he looks again.
+    /// away ends beside a ready job; a poll never does, nor one who waits in several groups: he looks again. A draining
+    /// node hands out no jobs at all.
     pub fn is_firm(&self, op: &Operation) -> bool {
+        if self.had_fault(&DRAINS, op.from, op.heard) {
+            return false;
+        }
         let poll = matches!(
             op.call,
             Call::Reserve {

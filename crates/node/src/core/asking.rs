@@ -51,7 +51,11 @@ impl Core {
         let (sender, answer) = oneshot::channel();
         let sink = Arc::new(OneAnswer(Mutex::new(Some(sender))));
         let line = Line::new(sink);
-        let id = self.0.with_origin(|origin| origin.enter(line.clone()))?;
+        *self.0.last_arrival.lock() = Some(crate::now());
+        let id = self.0.with_origin(|origin| match command {
+            Command::Pull(_) if origin.is_closing => Err(Refused::Closed),
+            _ => origin.enter(line.clone()),
+        })?;
         let session = Session::new(id, line, self.0.clone());
         session.submit(&mut vec![Call::Ask(Box::new(command))]);
         let mut asked = Asked {

@@ -1,3 +1,7 @@
+//! Collects the statistics that each node counts by itself.
+
+use std::{sync::Arc, time::Duration};
+
 use futures::future::join_all;
 use trellis_queue::ServerView;
 use trellis_rpc::pb;
@@ -5,7 +9,10 @@ use trellis_types::{NodeId, TubeName};
 use trellis_wire::beanstalk::Counted;
 
 use super::{Inner, Running};
-use crate::{Counters, ServerStats};
+use crate::{Counters, ServerStats, origin::Phase};
+
+/// How long a node that starts or stops waits for the others to exchange totals.
+const SHARE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What the front ends of all nodes that answered count.
 #[derive(Debug, Default)]
@@ -21,33 +28,104 @@ pub(crate) struct Census {
     silent: Vec<String>,
 }
 
-/// Asks all members at once, with one deadline.
-pub(crate) async fn gather(core: &Inner, running: &Running, tube: Option<&TubeName>) -> Census {
-    let own = core.census(tube);
-    let members = running.consensus.membership().members;
-    let others = members.into_values().filter(|member| member.id != core.me);
-    let asked = others.map(|member| {
-        let request = pb::CensusRequest {
-            tube: tube.map(|tube| tube.as_str().to_owned().into_bytes().into()),
-        };
-        let reply = running.peers.census(member.id, request);
-        async move {
-            match tokio::time::timeout(core.settings.census_timeout, reply).await {
-                Ok(Ok(reply)) => Ok(reply),
-                _ => Err(member.name),
-            }
-        }
-    });
+/// Asks all members at once, with one deadline. Without a tube, the cumulative counters include absent members.
+pub(crate) async fn gather(
+    core: &Arc<Inner>,
+    running: &Running,
+    tube: Option<&TubeName>,
+) -> Census {
+    let request = pb::CensusRequest {
+        tube: tube.map(|tube| tube.as_str().to_owned().into_bytes().into()),
+        totals: match tube {
+            Some(_) => Vec::new(),
+            None => core.merge_totals(&[]),
+        },
+    };
     let mut census = Census::default();
-    census.add(&own);
-    for answer in join_all(asked).await {
+    census.add(&core.census(tube));
+    for answer in ask_others(core, running, &request, core.settings.census_timeout).await {
         match answer {
             Ok(reply) => census.add(&reply),
             Err(name) => census.silent.push(name),
         }
     }
     census.silent.sort();
+    if tube.is_none() {
+        core.totals.lock().sum_into(&mut census.counters);
+        // The totals that the client is about to see must survive the loss of this node, too.
+        let (core, running) = (core.clone(), running.clone());
+        tokio::spawn(async move { share_totals(&core, &running).await });
+    }
     census
+}
+
+/// Exchanges totals with the other members.
+pub(super) async fn share_totals(core: &Inner, running: &Running) {
+    let request = pb::CensusRequest {
+        tube: None,
+        totals: core.merge_totals(&[]),
+    };
+    ask_others(core, running, &request, SHARE_TIMEOUT).await;
+}
+
+/// Fetches what earlier processes of this node have counted, as soon as it is in contact with its cluster.
+pub(super) async fn restore_totals(core: Arc<Inner>, running: Running) {
+    let mut phase = core.phase.subscribe();
+    if phase
+        .wait_for(|phase| matches!(phase, Phase::Open(_)))
+        .await
+        .is_ok()
+    {
+        share_totals(&core, &running).await;
+    }
+}
+
+/// Returns the reply of each other member, or its name if there is none. Members that the leader has suspended or
+/// expired are not asked.
+async fn ask_others(
+    core: &Inner,
+    running: &Running,
+    request: &pb::CensusRequest,
+    limit: Duration,
+) -> Vec<Result<pb::CensusReply, String>> {
+    let members = running.consensus.membership().members;
+    let others = members.into_values().filter(|member| member.id != core.me);
+    let asked = others.map(async |member| {
+        let origin = running
+            .consensus
+            .with_machine(|machine| machine.origin(member.id));
+        if origin.is_some_and(|origin| origin.suspended || origin.open.is_none()) {
+            return Err(member.name);
+        }
+        let reply = running.peers.census(member.id, request.clone());
+        let Ok(Ok(mut reply)) = tokio::time::timeout(limit, reply).await else {
+            return Err(member.name);
+        };
+        if !request.totals.is_empty() {
+            if reply.totals.is_empty() {
+                // Release 0.2.0 reports only the counters of its current process.
+                reply.totals.push(pb::NodeTotals {
+                    node: member.id.0,
+                    commands: reply.commands.clone(),
+                    connections: reply.connections_total,
+                });
+            }
+            core.totals.lock().merge(&reply.totals);
+        }
+        Ok(reply)
+    });
+    join_all(asked).await
+}
+
+impl Inner {
+    /// Merges another node's totals and this node's current counters, and returns the result.
+    pub(super) fn merge_totals(&self, reported: &[pb::NodeTotals]) -> Vec<pb::NodeTotals> {
+        let counters = self.with_origin(|origin| origin.counters);
+        let mut totals = self.totals.lock();
+        totals.merge(reported);
+        totals.update(self.me, &counters);
+        totals.report()
+    }
 }
 
 impl Census {
@@ -128,6 +206,7 @@ impl Counters {
             watching,
             waiting: 0,
             spanning: 0,
+            totals: Vec::new(),
         }
     }
 }

@@ -1,7 +1,5 @@
 //! Collects this node's [incidents](crate::incidents).
 
-use std::sync::atomic::Ordering;
-
 use trellis_types::TubeName;
 
 use super::{Core, Inner};
@@ -29,8 +27,7 @@ impl Inner {
             .for_each(|queue| incidents.add_for(queue));
         let mut report = incidents.report();
         drop(incidents);
-        report.total +=
-            u64::from(self.shedding.load(Ordering::Acquire)) + u64::from(self.is_stopping());
+        report.total += u64::from(self.shedding.borrow().is_some()) + u64::from(self.is_stopping());
         report
     }
 }

@@ -1,6 +1,6 @@
 //! What the tasks of a node, its leader's task and its sessions ask of its core.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tonic::Status;
 use tracing::{info, warn};
@@ -13,7 +13,7 @@ use super::{
     reads::{submit_ready_polls, until_departed},
 };
 use crate::{
-    CloseReason, PeerCalls,
+    CloseReason, KeepReservations, PeerCalls,
     origin::{Effects, Origin, Phase},
 };
 
@@ -147,6 +147,25 @@ impl Inner {
         self.running
             .get()
             .is_some_and(|running| running.consensus.role().borrow().leads() == Some(term))
+    }
+
+    /// Whether this node is the only member of its group.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.consensus()
+            .is_none_or(|consensus| consensus.membership().members.len() <= 1)
+    }
+
+    /// How long the reservations of a node that was last heard `age` ago are still kept. A single node keeps none,
+    /// because it is a drop-in replacement for beanstalkd, whose restart releases them.
+    pub(crate) fn keep_ms(&self, age: Duration) -> u64 {
+        match self.settings.keep_reservations {
+            _ if self.is_alone() => 0,
+            KeepReservations::Ttr => u64::MAX,
+            KeepReservations::Lease => {
+                let left = self.settings.node_lease.saturating_sub(age);
+                u64::try_from(left.as_millis()).unwrap_or(u64::MAX)
+            }
+        }
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

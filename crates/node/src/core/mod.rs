@@ -2,6 +2,7 @@ mod asking;
 mod census;
 mod discards;
 mod doors;
+mod holders;
 mod incidents;
 mod inner;
 mod read_queue;
@@ -31,7 +32,7 @@ use tracing::{error, warn};
 use trellis_consensus::{Bodies, Consensus, Owed, Room};
 use trellis_queue::LeaderCommand;
 use trellis_rpc::pb;
-use trellis_types::{JobId, NodeId, Run, Timestamp, TubeName};
+use trellis_types::{ConnectionId, JobId, NodeId, Run, SessionId, Timestamp, TubeName};
 
 use crate::{
     Budget, Clocks, CloseReason, CoreListener, Counters, Line, NodeMetrics, NodeSettings,
@@ -40,6 +41,8 @@ use crate::{
     leader::{LeaderEvent, LeaderHandle, serve_forward, watch_role},
     origin::{Origin, Phase, forward},
     peer_calls::PeerCalls,
+    shedding::Shedding,
+    totals::Totals,
 };
 use read_queue::ReadQueue;
 use reads::serve_reads;
@@ -47,6 +50,8 @@ use tasks::{draw_runs, look_after};
 
 pub use asking::Unanswered;
 pub use doors::DoorState;
+pub use shedding::DrainGuard;
+pub(crate) use shedding::NOTICED_WITHIN;
 pub use worker::Worker;
 
 /// How often leases and overdue commands are looked at.
@@ -116,8 +121,11 @@ pub(crate) struct Inner {
     listens: AtomicBool,
     /// When a leader that counts was last heard.
     heard: Mutex<Option<Instant>>,
-    /// Clients are let go of one after the other, and no new ones are taken.
-    shedding: AtomicBool,
+    /// Set once the node drains. The drain waits for all receivers to be dropped.
+    pub(crate) shedding: watch::Sender<Option<Shedding>>,
+    /// When a client last connected or made a request without a connection.
+    last_arrival: Mutex<Option<Instant>>,
+    totals: Mutex<Totals>,
     /// No new origin after this one.
     stopping: Mutex<bool>,
     /// Why no client may be served, as long as that is so.
@@ -173,7 +181,9 @@ impl Core {
             doors: watch::Sender::new(DoorState::Closed { why: "starting" }),
             listens: AtomicBool::new(true),
             heard: Mutex::new(None),
-            shedding: AtomicBool::new(false),
+            shedding: watch::Sender::new(None),
+            last_arrival: Mutex::new(None),
+            totals: Mutex::default(),
             stopping: Mutex::new(false),
             shut: watch::Sender::new(None),
             tasks: Mutex::new(JoinSet::new()),
@@ -207,6 +217,7 @@ impl Core {
         tasks.spawn(draw_runs(self.0.clone(), next_run));
         tasks.spawn(forward(self.0.clone(), consensus.clone(), peers));
         tasks.spawn(watch_role(self.0.clone(), consensus));
+        tasks.spawn(census::restore_totals(self.0.clone(), running.clone()));
         tasks.spawn(serve_reads(self.0.clone(), running));
         tasks.spawn(look_after(self.0.clone()));
     }
@@ -233,9 +244,7 @@ impl Core {
     ///
     /// [`Refused`]: the node does not serve, or has as many clients as it may have.
     pub fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, Refused> {
-        if self.0.shedding.load(Ordering::Acquire) {
-            return Err(Refused::Closed);
-        }
+        *self.0.last_arrival.lock() = Some(crate::now());
         if let Some(table) = self.0.groups.table() {
             return groups::connect(self, table, sink);
         }
@@ -292,6 +301,9 @@ impl Core {
         }
         self.0
             .with_origin(|origin| origin.fence(CloseReason::Drained));
+        if let Some(running) = self.0.running.get() {
+            census::share_totals(&self.0, running).await;
+        }
     }
 
     /// Lets no client in for as long as there is a reason, and gives up those who are there.
@@ -455,6 +467,25 @@ impl Core {
             .map(|name| TubeName::parse(name))
             .transpose()
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        Ok(self.0.census(tube.as_ref()))
+        Ok(pb::CensusReply {
+            totals: match request.totals.is_empty() {
+                true => Vec::new(),
+                false => self.0.merge_totals(&request.totals),
+            },
+            ..self.0.census(tube.as_ref())
+        })
+    }
+
+    /// Serves the `HasSession` call.
+    pub fn has_session(&self, session: pb::Session) -> pb::HasSessionReply {
+        let session = SessionId {
+            origin: session.origin.unwrap_or_default().into(),
+            connection: ConnectionId(session.connection),
+        };
+        let (origin_exists, exists) = self.0.with_origin(|origin| origin.has_session(session));
+        pb::HasSessionReply {
+            exists,
+            origin_exists,
+        }
     }
 }

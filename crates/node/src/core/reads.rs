@@ -12,6 +12,7 @@ use trellis_types::{
 use super::{
     Inner, Running,
     census::{self, Census},
+    holders::await_holder,
 };
 use crate::{
     Answer, Reads, TubeStats,
@@ -205,6 +206,19 @@ pub(super) async fn read_index(
 /// Makes the reads from this node's own state, which is as new as they need it.
 fn answer(core: &Arc<Inner>, running: &Running, mut tickets: Vec<Ticket>, at: Timestamp) {
     submit_ready_polls(core, running, &mut tickets);
+    tickets.retain(|ticket| {
+        let Read::Holder(job, holder) = ticket.read else {
+            return true;
+        };
+        tokio::spawn(await_holder(
+            core.clone(),
+            running.clone(),
+            ticket.clone(),
+            job,
+            holder,
+        ));
+        false
+    });
     // Each list has every tube, and only the reply budget bounds them, so they are built one at a time.
     for ticket in tickets.extract_if(.., |ticket| matches!(ticket.read, Read::ListTubes)) {
         let list = |machine: &Machine| look(machine, at, &ticket.read, &*core.bodies);
@@ -261,12 +275,12 @@ fn look(machine: &Machine, now: Timestamp, read: &Read, bodies: &dyn Bodies) -> 
             .job(*job, now)
             .map_or(Answer::NotFound, |view| Answer::JobStats(Box::new(view))),
         Read::ListTubes => Answer::Tubes(machine.tubes().cloned().collect()),
-        // Made with a census.
-        Read::Stats | Read::StatsTube(_) => Answer::InternalError,
+        // These need other nodes.
+        Read::Stats | Read::StatsTube(_) | Read::Holder(..) => Answer::InternalError,
     }
 }
 
-async fn with_census(core: &Inner, running: &Running, read: &Read, at: Timestamp) -> Answer {
+async fn with_census(core: &Arc<Inner>, running: &Running, read: &Read, at: Timestamp) -> Answer {
     let tube = match read {
         Read::StatsTube(tube) => Some(tube),
         _ => None,

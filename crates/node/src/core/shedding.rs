@@ -1,64 +1,89 @@
-//! A planned stop that has time: clients go one after the other, and those who hold jobs when they have done them.
+//! Disconnects the clients of a draining node, by the [rules](crate::shedding) that let them finish their work.
 
-use std::{
-    sync::atomic::Ordering,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::{sync::watch, time::sleep};
 use trellis_types::{ConnectionId, SessionId};
-use trellis_wire::beanstalk::Request;
 
 use super::{Core, Inner};
-use crate::{Call, origin::Phase};
+use crate::{
+    origin::Phase,
+    shedding::{CHECK_INTERVAL, QUIET, Shedding},
+};
 
-/// Clients that hold no job are let go over so long: all at once they would all connect elsewhere at once.
-const SPREAD: Duration = Duration::from_secs(10);
+/// How long load balancers may take to notice that this node is not ready. New clients are accepted until then.
+pub(crate) const NOTICED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Between two that look who may go.
-const PACE: Duration = Duration::from_millis(100);
+/// If no client has arrived for this long, load balancers are assumed to have noticed.
+const ARRIVALS_ENDED: Duration = Duration::from_secs(1);
+
+/// Delays the end of a drain until it is dropped, for a client whose work this node's sessions do not show.
+pub struct DrainGuard(watch::Receiver<Option<Shedding>>);
+
+impl DrainGuard {
+    /// Resolves when the node drains.
+    pub async fn draining(&mut self) {
+        // An error means that the node is gone.
+        let _ = self.0.wait_for(Option::is_some).await;
+    }
+}
 
 impl Core {
-    /// Takes no new client, and lets go of those there are when they hold no job. Returns when all are gone, or after
-    /// `limit`: who is left then still holds one.
+    /// See [`DrainGuard`].
+    pub fn drain_guard(&self) -> DrainGuard {
+        DrainGuard(self.0.shedding.subscribe())
+    }
+
+    /// Hands out no more jobs, and disconnects clients as they finish theirs. Returns when all are gone, or after
+    /// `limit`.
     pub async fn shed_clients(&self, limit: Duration) {
-        let begin = crate::now();
-        self.0.shedding.store(true, Ordering::Release);
-        while self.0.with_origin(|origin| origin.left().0) > 0 && crate::since(begin) < limit {
-            self.0.shed(begin);
-            sleep(PACE).await;
+        let (core, begin) = (&self.0, crate::now());
+        let shedding = core.with_origin(|origin| origin.begin_shedding(begin));
+        core.shedding.send_replace(Some(shedding));
+        while crate::since(begin) < limit {
+            let is_done = !core.shed(shedding) && !core.expects_clients(shedding);
+            // The clients of a single node have nowhere else to go.
+            if is_done || (crate::since(shedding.since) >= NOTICED_WITHIN && !core.is_alone()) {
+                core.with_origin(|origin| origin.begin_closing(crate::now()));
+            }
+            // A client may have connected before new ones were refused.
+            if is_done && !core.shed(shedding) && !core.with_origin(|origin| origin.has_waits()) {
+                return;
+            }
+            sleep(CHECK_INTERVAL).await;
         }
     }
 }
 
 impl Inner {
-    /// Lets go of as many as it takes to be through with all in time.
-    fn shed(&self, begin: Instant) {
-        let mut free = self.with_origin(|origin| origin.staying());
-        self.keep_free(&mut free);
-        let left = SPREAD.saturating_sub(crate::since(begin));
-        let rounds = (left.as_millis() / PACE.as_millis()).max(1) as usize;
-        free.truncate(free.len().div_ceil(rounds));
+    /// Takes the next step for every session. Returns whether the drain has to wait for any.
+    fn shed(&self, shedding: Shedding) -> bool {
         let now = crate::now();
-        self.with_origin(|origin| free.iter().for_each(|id| origin.let_go(*id, now)));
-    }
-
-    /// Whether a client of a node that sheds asks for another job and has done those it had: it is to ask elsewhere.
-    pub(crate) fn has_done(&self, id: ConnectionId, calls: &[Call]) -> bool {
-        if !self.shedding.load(Ordering::Acquire)
-            || !matches!(
-                calls.first().and_then(Call::request),
-                Some(Request::Reserve | Request::ReserveWithTimeout(_))
-            )
-        {
-            return false;
-        }
-        let mut free = vec![id];
+        let ids = self.with_origin(|origin| origin.session_ids());
+        let mut free = ids.clone();
         self.keep_free(&mut free);
-        !free.is_empty()
+        let mut must_wait = self.shedding.receiver_count() > 0;
+        self.with_origin(|origin| {
+            for id in &ids {
+                must_wait |= origin.shed(*id, free.binary_search(id).is_err(), now);
+            }
+        });
+        // The clients of a single node only come back to it, so it waits for nothing but running jobs.
+        match self.is_alone() && crate::since(shedding.since) > QUIET {
+            true => free.len() < ids.len(),
+            false => must_wait,
+        }
     }
 
-    /// Keeps the connections that hold no job.
+    /// Whether a load balancer may still send clients here although another node could serve them.
+    fn expects_clients(&self, shedding: Shedding) -> bool {
+        let last_arrival = *self.last_arrival.lock();
+        !self.is_alone()
+            && crate::since(shedding.since) < NOTICED_WITHIN
+            && last_arrival.is_some_and(|at| crate::since(at) < ARRIVALS_ENDED)
+    }
+
+    /// Keeps the connections that hold no job of this group.
     pub(crate) fn keep_free(&self, connections: &mut Vec<ConnectionId>) {
         // Taken first and let go of: the machine's lock comes before the origin's.
         let phase = self.with_origin(|origin| origin.phase());
@@ -70,6 +95,5 @@ impl Inner {
                 });
             });
         }
-        self.groups.keep_free(connections);
     }
 }

@@ -1,4 +1,4 @@
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use tracing::{info, warn};
 use trellis_consensus::{blocking, fail_stop};
@@ -55,7 +55,9 @@ pub(super) async fn look_after(core: Arc<Inner>) {
         core.discards.lock().flush(now);
         let heard = *core.heard.lock();
         let mut rest = None;
+        let keep_ms = core.keep_ms(Duration::ZERO);
         let waits = core.with_origin(|origin| {
+            origin.keep_ms = keep_ms;
             let silent =
                 heard.is_none_or(|heard| now.saturating_duration_since(heard) > fence_after);
             if silent && matches!(origin.phase(), Phase::Open(_)) {

@@ -84,6 +84,10 @@ impl CoreView for Core {
         Box::pin(async move { reply })
     }
 
+    fn has_session(&self, session: pb::Session) -> pb::HasSessionReply {
+        self.has_session(session)
+    }
+
     fn propose(&self, commands: Vec<LeaderCommand>) -> BoxFuture<'_, Result<u64, String>> {
         Box::pin(async move {
             self.propose(commands)

@@ -24,6 +24,7 @@ use crate::{
     Answer, Call, CloseReason, Core, Line, Refused, ReplySink, Session,
     call::Noted,
     origin::{Kind, Phase},
+    shedding::{CHECK_INTERVAL, Shedding},
 };
 
 /// How long what a client has sent is still carried out when it has gone.
@@ -83,7 +84,6 @@ pub(crate) fn connect(
         opened: 0,
         events: sender.clone(),
         spans: false,
-        holds: false,
     };
     core.0.groups.clients.fetch_add(1, Ordering::Relaxed);
     tokio::spawn(client.run(events));
@@ -111,22 +111,23 @@ struct Client {
     events: mpsc::UnboundedSender<Event>,
     /// Counted among those that wait in several groups.
     spans: bool,
-    /// Among those that hold jobs of other groups.
-    holds: bool,
 }
 
 impl Client {
     async fn run(mut self, mut events: mpsc::UnboundedReceiver<Event>) {
         let mut table = self.core.0.groups.subscribe();
+        let mut shedding = self.core.0.shedding.subscribe();
         let mut gone: Option<Instant> = None;
         loop {
+            let drain = *shedding.borrow_and_update();
+            let next_check = drain.map(|drain| self.shed(drain));
             self.router.draining = self.core.0.with_origin(|origin| origin.draining);
             let wake = self.router.pump(crate::now());
             self.count();
             if self.perform() || gone.is_some_and(|until| until <= crate::now()) {
                 return;
             }
-            let wake = wake.into_iter().chain(gone).min();
+            let wake = wake.into_iter().chain(gone).chain(next_check).min();
             let woken = async {
                 match wake {
                     Some(at) => sleep_until(at.into()).await,
@@ -154,17 +155,24 @@ impl Client {
                         self.router.update_table(table, crate::now());
                     }
                 }
+                Ok(()) = shedding.changed() => {}
                 () = woken => {}
             }
         }
     }
 
+    /// Takes the next step of a drain, and returns the time of the following one.
+    fn shed(&mut self, shedding: Shedding) -> Instant {
+        let mut free = vec![self.id];
+        self.core.0.keep_free(&mut free);
+        let now = crate::now();
+        self.router.shed(shedding, self.id, free.is_empty(), now);
+        now + CHECK_INTERVAL
+    }
+
     fn hear(&mut self, event: Event, now: Instant) {
         match event {
-            Event::Calls(calls) => match self.core.0.has_done(self.id, &calls) {
-                true => self.router.drain(),
-                false => self.router.enqueue(calls),
-            },
+            Event::Calls(calls) => self.router.enqueue(calls, now),
             Event::HungUp => self.router.hung_up(),
             Event::HalfClosed | Event::Gone => self.router.half_closed(),
             Event::Leg(group, number, down) => {
@@ -273,16 +281,8 @@ impl Client {
         self.legs.insert(group, (self.opened, remote));
     }
 
-    /// Tells the node what its statistics and a planned stop want to know of this client.
+    /// Tells the node what its statistics need to know of this client.
     fn count(&mut self) {
-        let holds = self.router.holds_elsewhere();
-        if std::mem::replace(&mut self.holds, holds) != holds {
-            let mut holding = self.core.0.groups.holding.lock();
-            match holds {
-                true => holding.insert(self.id),
-                false => holding.remove(&self.id),
-            };
-        }
         let spans = self.router.is_spanning();
         if std::mem::replace(&mut self.spans, spans) != spans {
             let spanning = &self.core.0.groups.spanning;
@@ -300,9 +300,6 @@ impl Drop for Client {
         groups.clients.fetch_sub(1, Ordering::Relaxed);
         if self.spans {
             groups.spanning.fetch_sub(1, Ordering::Relaxed);
-        }
-        if self.holds {
-            groups.holding.lock().remove(&self.id);
         }
     }
 }

@@ -15,18 +15,14 @@ mod router;
 #[cfg(test)]
 mod stories;
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use trellis_queue::{Machine, RoutingTable};
-use trellis_types::{ConnectionId, GroupId, Priority};
+use trellis_types::{GroupId, Priority};
 
 pub use admin::{GroupsOverview, ListedGroup, ListedRule};
 pub(crate) use admin::{Order, overview, submit_change};
@@ -109,8 +105,6 @@ pub(crate) struct Groups {
     clients: AtomicU64,
     /// The number of those that are waiting for a job in several groups.
     pub(crate) spanning: AtomicU64,
-    /// The clients that have reservations in other groups.
-    holding: Mutex<BTreeSet<ConnectionId>>,
 }
 
 impl Default for Groups {
@@ -121,7 +115,6 @@ impl Default for Groups {
             links: Links::default(),
             clients: AtomicU64::new(0),
             spanning: AtomicU64::new(0),
-            holding: Mutex::default(),
         }
     }
 }
@@ -162,12 +155,6 @@ impl Groups {
     /// Counts the clients that have a router. They can outlive their local sessions.
     pub(crate) fn clients(&self) -> u64 {
         self.clients.load(Ordering::Relaxed)
-    }
-
-    /// Retains the connections that have no reservation in another group.
-    pub(crate) fn keep_free(&self, connections: &mut Vec<ConnectionId>) {
-        let holding = self.holding.lock();
-        connections.retain(|connection| !holding.contains(connection));
     }
 
     pub(crate) fn spanning(&self) -> u64 {

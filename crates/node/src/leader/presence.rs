@@ -76,8 +76,14 @@ impl Presence {
         counts
     }
 
+    /// The origin is known to be gone, so only a later answer can resume it.
+    pub(crate) fn lost(&mut self, origin: OriginId) {
+        if let Some(age) = self.origins.get_mut(&origin) {
+            age.answered = false;
+        }
+    }
+
     /// How old an origin is; `None` if it is not open.
-    #[cfg(test)]
     pub(crate) fn age(&self, origin: OriginId, now: Instant) -> Option<Duration> {
         let age = self.origins.get(&origin)?;
         Some(now.saturating_duration_since(age.since))
@@ -265,6 +271,17 @@ mod tests {
         assert_eq!(story.until(1_800), [LeaderCommand::SuspendOrigin(origin())]);
         story.answers(1_700, 0, 0);
         assert_eq!(story.until(2_000), [LeaderCommand::ResumeOrigin(origin())]);
+    }
+
+    #[test]
+    fn an_answer_from_before_its_loss_does_not_resume_an_origin() {
+        let mut story = Story::begins();
+        story.answers(0, 0, 0);
+        story.presence.lost(origin());
+        story.suspended = true;
+        assert_eq!(story.until(1_000), []);
+        story.answers(1_000, 0, 0);
+        assert_eq!(story.until(1_100), [LeaderCommand::ResumeOrigin(origin())]);
     }
 
     #[test]

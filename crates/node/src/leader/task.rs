@@ -1,4 +1,6 @@
+mod failures;
 mod health;
+mod origins;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -50,11 +52,6 @@ const STORM_REST_MAX: Duration = Duration::from_millis(20);
 /// What is late by more than this gets Ticks of its own even if clients' entries, which take some of
 /// it along, never let the leader come to rest.
 const LATE_MAX: Duration = Duration::from_millis(250);
-/// The feature level from which on jobs can be taken back.
-const TAKE_BACK_FROM: u32 = 2;
-/// An OpenOrigin is proposed again after this time.
-const OPEN_INTERVAL: Duration = Duration::from_millis(300);
-
 type Settled = (What, Result<u64, String>);
 
 /// What a receipt is for.
@@ -167,6 +164,7 @@ impl LeaderTask {
         mut role: watch::Receiver<Role>,
     ) {
         self.begin_level().await;
+        self.suspend_dead(|_| true).await;
         let mut applied = self.consensus.applied();
         let mut looks = tokio::time::interval(CHECK_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -346,6 +344,7 @@ impl LeaderTask {
                 if let Some(gone) = self.streams.remove(&stream) {
                     self.merger.close(gone.origin);
                     self.faults.report();
+                    self.suspend_dead(|origin| origin == gone.origin).await;
                 }
             }
             LeaderEvent::Lead { commands, done } => {
@@ -514,69 +513,6 @@ impl LeaderTask {
             for stream in streams {
                 self.ping(stream);
             }
-        }
-    }
-
-    /// Proposes what is to become of origins. Before one is given up for a while or for good, what no
-    /// client of it was told of goes to others.
-    async fn propose_for_origins(&mut self, commands: Vec<LeaderCommand>) {
-        let mut all = Vec::with_capacity(commands.len());
-        let mut resumed = Vec::new();
-        for command in commands {
-            match command {
-                LeaderCommand::SuspendOrigin(origin) | LeaderCommand::ExpireOrigin(origin) => {
-                    self.take_back(origin, &mut all);
-                }
-                LeaderCommand::OpenOrigin(OriginId { node, .. }) => {
-                    let before = self.consensus.with_machine(|machine| machine.origin(node));
-                    if let Some(before) = before.and_then(|view| view.open) {
-                        self.take_back(before, &mut all);
-                    }
-                }
-                LeaderCommand::ResumeOrigin(origin) => {
-                    resumed.push((origin, self.deliveries.withdrawals(origin)));
-                }
-                _ => {}
-            }
-            if !all.contains(&command) {
-                all.push(command);
-            }
-        }
-        self.propose(Vec::new(), all, What::Origins(resumed)).await;
-    }
-
-    fn take_back(&mut self, origin: OriginId, commands: &mut Vec<LeaderCommand>) {
-        let after = self.deliveries.withdraw(origin);
-        // Suspended first, or it would get its own jobs back.
-        commands.push(LeaderCommand::SuspendOrigin(origin));
-        let level = self.consensus.with_machine(Machine::feature_level);
-        if level >= TAKE_BACK_FROM {
-            commands.push(LeaderCommand::TakeBack { origin, after });
-        }
-    }
-
-    /// Proposes to open an origin that has a stream and that the machine does not know yet.
-    async fn open_origin(&mut self, origin: OriginId) {
-        let (new, retired) = self.consensus.with_machine(|machine| {
-            let known = machine.origin(origin.node).map(|view| view.highest_run);
-            (
-                known.is_none_or(|run| run < origin.run),
-                machine.is_retired(origin.node),
-            )
-        });
-        let now = crate::now();
-        if !new || retired {
-            self.proposed_open.remove(&origin);
-            return;
-        }
-        if self
-            .proposed_open
-            .get(&origin)
-            .is_none_or(|at| now.saturating_duration_since(*at) >= OPEN_INTERVAL)
-        {
-            self.proposed_open.insert(origin, now);
-            self.propose_for_origins(vec![LeaderCommand::OpenOrigin(origin)])
-                .await;
         }
     }
 

@@ -21,7 +21,7 @@ pub(super) fn tell(commands: &[LeaderCommand], membership: &Membership) {
             }
             LeaderCommand::ResumeOrigin(_) => info!("{name} is reachable again"),
             _ => warn!(
-                "{name} was unreachable for longer than node_lease_ms: releasing its clients' reservations"
+                "{name} was unreachable for longer than node_lease_ms: ending its clients' sessions"
             ),
         }
     }

@@ -68,6 +68,9 @@ pub trait CoreView: Send + Sync + 'static {
     /// What this node's front end counts.
     fn census(&self, request: pb::CensusRequest) -> BoxFuture<'_, Result<pb::CensusReply, Status>>;
 
+    /// Whether this node still has a session.
+    fn has_session(&self, session: pb::Session) -> pb::HasSessionReply;
+
     /// Proposes commands of the leader and waits until this node has applied them.
     ///
     /// Resolves to the index, or to why it did not happen (it may still).
@@ -88,11 +91,11 @@ pub trait CoreView: Send + Sync + 'static {
     fn ready_within(&self) -> Duration;
 
     /// Closes listeners and sessions in good order for a planned stop: no new client, what
-    /// is submitted is carried out, every session's holds return at once. Bounded by itself.
+    /// is submitted is carried out, remaining reservations are orphaned. Bounded by itself.
     fn close_doors(&self) -> BoxFuture<'_, ()>;
 
-    /// Takes no new client, and lets go of those there are when they hold no job. Resolves when all
-    /// are gone, or after `limit`.
+    /// Hands out no more jobs, and disconnects clients as they finish theirs. Resolves when all are gone, or after
+    /// `limit`.
     fn shed_clients(&self, limit: Duration) -> BoxFuture<'_, ()>;
 
     /// What a probe from another group is told.

@@ -45,7 +45,7 @@ impl Origin {
                         self.deferred(session.connection, answer, heard);
                     }
                 }
-                Event::TakenBack { session, job } => {
+                Event::TakenBack { session, job } | Event::TakenOver { session, job } => {
                     if self.phase == Phase::Open(session.origin) {
                         self.taken_back(session.connection, *job, now);
                     }
@@ -110,7 +110,7 @@ impl Origin {
                         session.end_wait = false;
                     }
                 }
-                Rider::Identify(..) => {}
+                Rider::Identify(..) | Rider::KeepPause(_) => {}
                 Rider::CloseSession { connection, .. } => self.departed(connection),
             }
         }
@@ -150,6 +150,9 @@ impl Origin {
                     }
                     Err(_) => {}
                 }
+            }
+            Verdict::Answer(Word::HeldBy(holder)) => {
+                session.await_holder(place, *holder, &mut self.outbound);
             }
             Verdict::Answer(word) => {
                 self.others = Some(now);
@@ -278,7 +281,7 @@ fn answer_of(word: &Word, heard: &Heard<'_>) -> Answer {
         Word::Kicked(count) | Word::KickedPortion { count, .. } => Answer::Kicked(*count),
         Word::KickedJob => Answer::KickedJob,
         Word::Paused => Answer::Paused,
-        Word::NotFound => Answer::NotFound,
+        Word::NotFound | Word::HeldBy(_) => Answer::NotFound,
         Word::OutOfMemory => Answer::OutOfMemory,
         Word::Elsewhere => Answer::Elsewhere,
         Word::Told(told) => match &**told {

@@ -19,6 +19,8 @@ pub(crate) enum Rider {
         set: bool,
         waiter: Option<(ConnectionId, u64)>,
     },
+    /// Keeps a tube that is about to lose this origin's reference, if it is paused.
+    KeepPause(TubeName),
     /// A half-closed client waits no longer.
     EndWait(ConnectionId),
     /// Names the worker of a session.
@@ -29,6 +31,8 @@ pub(crate) enum Rider {
         unseen: Unseen,
         /// It ended without a `quit`, while this node goes on.
         lost: bool,
+        /// How long its reservations are orphaned.
+        keep_ms: u64,
     },
 }
 
@@ -200,6 +204,10 @@ pub(crate) fn own_item(rider: &Rider) -> Item {
                 set: *set,
             },
         },
+        Rider::KeepPause(tube) => Item {
+            connection: ConnectionId(0),
+            command: Command::KeepPause(tube.clone()),
+        },
         Rider::Identify(connection, worker) => Item {
             connection: *connection,
             command: Command::Identify(worker.clone()),
@@ -212,11 +220,13 @@ pub(crate) fn own_item(rider: &Rider) -> Item {
             connection,
             unseen,
             lost,
+            keep_ms,
         } => Item {
             connection: *connection,
             command: Command::CloseSession {
                 unseen: unseen.clone(),
                 lost: *lost,
+                keep_ms: *keep_ms,
             },
         },
         // Never asked for: the item of a call comes from its connection.

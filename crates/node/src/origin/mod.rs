@@ -10,12 +10,14 @@ mod batches;
 mod connection;
 mod delivery;
 mod departing;
+mod ending;
 mod forwarder;
 #[cfg(feature = "model")]
 pub(crate) mod model;
 mod outbound;
 mod overdue;
 mod read;
+mod shedding;
 #[cfg(test)]
 pub(crate) mod stories;
 mod tubes;
@@ -31,7 +33,7 @@ pub(crate) use connection::Kind;
 use connection::{Connection, Course, Pump};
 use rustc_hash::FxHashMap;
 use trellis_queue::Machine;
-use trellis_types::{ConnectionId, OriginId, TubeName, limits};
+use trellis_types::{ConnectionId, OriginId, SessionId, TubeName, limits};
 
 pub(crate) use applied::Heard;
 pub(crate) use delivery::DeliveryLease;
@@ -39,8 +41,9 @@ pub(crate) use forwarder::forward;
 pub(crate) use outbound::Outbound;
 pub(crate) use read::{Read, Ticket};
 
-use crate::{Answer, Budget, Call, CloseReason, Counters, Line, NodeMetrics, call::Noted};
-use batches::{OWN_BYTES, Rider, own_item};
+use crate::{
+    Answer, Budget, Call, CloseReason, Counters, Line, NodeMetrics, call::Noted, shedding::Shedding,
+};
 use connection::State;
 use delivery::Delivery;
 use departing::Departing;
@@ -85,6 +88,12 @@ pub(crate) struct Origin {
     pub(crate) puts_refused: bool,
     /// Sessions end as soon as nothing of theirs is under way.
     leaving: bool,
+    /// Set once the node drains.
+    shedding: Option<Shedding>,
+    /// The drain has reached the point where new clients are refused.
+    pub(crate) is_closing: bool,
+    /// How long the reservations of a session that this node ends are orphaned.
+    pub(crate) keep_ms: u64,
     commit_timeout: Duration,
     connections_max: usize,
     /// Sessions without a connection of beanstalkd's protocol.
@@ -156,6 +165,9 @@ impl Origin {
             draining: false,
             puts_refused: false,
             leaving: false,
+            shedding: None,
+            is_closing: false,
+            keep_ms: 0,
             commit_timeout,
             connections_max,
             guests: 0,
@@ -244,13 +256,33 @@ impl Origin {
         self.effects.wake = true;
     }
 
+    /// Whether a new session of this kind is refused. Other groups move to another node without a load balancer.
+    fn refuses(&self, kind: Kind) -> bool {
+        let is_draining = match kind {
+            Kind::Client | Kind::Home => self.is_closing,
+            Kind::Remote => self.shedding.is_some(),
+            Kind::Guest => false,
+        };
+        is_draining || self.leaving || !matches!(self.phase, Phase::Open(_))
+    }
+
+    /// Whether this node has the origin of a session, and whether it has the session.
+    pub(crate) fn has_session(&self, session: SessionId) -> (bool, bool) {
+        let has_origin =
+            matches!(self.phase, Phase::Open(own) | Phase::Opening(own) if own == session.origin);
+        (
+            has_origin,
+            has_origin && self.sessions.contains_key(&session.connection),
+        )
+    }
+
     /// A new client.
     ///
     /// # Errors
     ///
     /// [`Refused`]: the node does not serve, or has as many clients as it may have.
     pub(crate) fn connect(&mut self, line: Arc<Line>) -> Result<ConnectionId, Refused> {
-        if self.leaving || !matches!(self.phase, Phase::Open(_)) {
+        if self.refuses(Kind::Client) {
             return Err(Refused::Closed);
         }
         if self.sessions.len() - self.guests - self.remotes >= self.connections_max {
@@ -289,7 +321,7 @@ impl Origin {
         kind: Kind,
         line: Arc<Line>,
     ) -> Result<ConnectionId, Refused> {
-        if self.leaving || !matches!(self.phase, Phase::Open(_)) {
+        if self.refuses(kind) {
             return Err(Refused::Closed);
         }
         let clients = self.sessions.len() - self.guests - self.remotes;
@@ -371,69 +403,16 @@ impl Origin {
         }
     }
 
-    /// The client is gone. What it had submitted is still carried out.
-    pub(crate) fn disconnect(&mut self, id: ConnectionId) {
-        self.end(id, None, !self.leaving);
-    }
-
-    pub(crate) fn close(&mut self, id: ConnectionId, why: Option<CloseReason>) {
-        self.end(id, why, why == Some(CloseReason::HalfClosed));
-    }
-
-    /// `lost` if the connection ended without a `quit`, while this node goes on.
-    fn end(&mut self, id: ConnectionId, why: Option<CloseReason>, lost: bool) {
-        let Some(mut connection) = self.sessions.remove(&id) else {
-            return;
-        };
-        match connection.kind {
-            Kind::Guest => self.guests -= 1,
-            Kind::Remote => self.remotes -= 1,
-            Kind::Client | Kind::Home => {
-                self.counters.connections -= 1;
-                self.counters.producers -= u64::from(connection.producer);
-                self.counters.workers -= u64::from(connection.worker);
-            }
-        }
-        for (tube, way) in &connection.refers {
-            self.outbound.lose(tube, *way);
-        }
-        if connection.kind == Kind::Client {
-            self.outbound.lose(&connection.used, Way::Uses);
-            for tube in &connection.watched {
-                self.outbound.lose(tube, Way::Watches);
-            }
-        }
-        if connection.is_reading() {
-            self.reading.retain(|(_, reader, _)| *reader != id);
-        }
-        self.undelivered_leases.extend(connection.withheld_lease());
-        if connection.known {
-            let rider = Rider::CloseSession {
-                connection: id,
-                unseen: connection.unseen(&self.delivery),
-                lost,
-            };
-            self.departing.insert(id, None);
-            self.outbound
-                .push(&own_item(&rider), rider, None, OWN_BYTES);
-        }
-        connection.line.set_full(false);
-        let mut queue = connection.deliver();
-        if let Some(why) = why {
-            queue |= connection.line.end(why);
-        }
-        if queue {
-            self.effects.lines.push(connection.line);
-        }
-        self.wake();
-    }
-
     /// Lets a connection do what it can do now, and puts what it is told on its line.
     fn pump(&mut self, id: ConnectionId, now: Instant, overdue: Option<Instant>) {
         let Some(connection) = self.sessions.get_mut(&id) else {
             return;
         };
         connection.touched = false;
+        // A router applies the rules of a drain itself.
+        if self.shedding.is_some() && connection.kind != Kind::Home {
+            connection.quiet_since = Some(now);
+        }
         let tickets = self.effects.tickets.len();
         let course = connection.pump(&mut Pump {
             outbound: &mut self.outbound,
@@ -555,6 +534,17 @@ impl Origin {
         }
     }
 
+    /// Submits a claim again, because the job has lost the holder that it was waiting for.
+    pub(crate) fn claim_again(&mut self, ticket: &Ticket, now: Instant) {
+        if self.is_reading(ticket)
+            && let Some(connection) = self.sessions.get_mut(&ticket.connection)
+        {
+            connection.claim_again(0, &mut self.outbound);
+            self.finish_reading(ticket);
+            self.pump(ticket.connection, now, None);
+        }
+    }
+
     /// Whether somebody still waits for a read.
     pub(crate) fn is_reading(&self, ticket: &Ticket) -> bool {
         self.sessions
@@ -574,59 +564,11 @@ impl Origin {
         }
     }
 
-    /// Every session is to end as soon as what it has submitted is answered; waits are not waited
-    /// for. No new ones.
-    pub(crate) fn leave(&mut self, now: Instant) {
-        self.leaving = true;
-        let all: Vec<ConnectionId> = self.sessions.keys().copied().collect();
-        // Waits end before any hold returns, or they would swallow what returns.
-        for id in &all {
-            self.end_wait(*id);
-        }
-        for id in all {
-            self.pump(id, now, None);
-        }
-    }
-
-    /// As [`Self::leave`], of one session.
-    pub(crate) fn let_go(&mut self, id: ConnectionId, now: Instant) {
-        self.end_wait(id);
-        self.pump(id, now, None);
-    }
-
-    /// The session is to end, and waits for no job any more.
-    fn end_wait(&mut self, id: ConnectionId) {
-        let Some(connection) = self.sessions.get_mut(&id) else {
-            return;
-        };
-        connection.left = true;
-        if connection.may_be_parked() {
-            match connection.rests() {
-                true => self.close(id, Some(CloseReason::Drained)),
-                false => connection.half_close(&mut self.outbound),
-            }
-        }
-    }
-
     /// Sessions of this kind.
     pub(crate) fn of_kind(&self, kind: Kind) -> Vec<ConnectionId> {
         let all = self.sessions.values();
         let those = all.filter(|session| session.kind == kind);
         those.map(|session| session.id).collect()
-    }
-
-    /// Sessions that have not been told to end.
-    pub(crate) fn staying(&self) -> Vec<ConnectionId> {
-        let staying = self.sessions.values().filter(|session| !session.left);
-        staying.map(|session| session.id).collect()
-    }
-
-    /// Every session ends now.
-    pub(crate) fn close_all(&mut self, why: CloseReason) {
-        let all: Vec<ConnectionId> = self.sessions.keys().copied().collect();
-        for id in all {
-            self.close(id, Some(why));
-        }
     }
 
     /// Sessions, and batches that are not applied.

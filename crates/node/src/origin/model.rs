@@ -43,7 +43,7 @@ impl Poll {
 
 /// One node's side of the protocol between sessions and leader: the product's own, as a value.
 ///
-/// Nothing but polls may be read through it, and every moment is `now` milliseconds after a
+/// Nothing but polls and holders may be read through it, and every moment is `now` milliseconds after a
 /// beginning that all of one world share.
 pub struct ModelOrigin {
     origin: Origin,
@@ -51,6 +51,8 @@ pub struct ModelOrigin {
     heard: Arc<Mutex<Vec<(ConnectionId, Heard)>>>,
     /// Polls that have turned up.
     pub polls: Vec<Poll>,
+    /// Claims that wait for the fate of their job's holder.
+    claims: Vec<(Ticket, JobId, SessionId)>,
     /// Whether the forwarder has been woken and has not found everything handed since.
     pub awake: bool,
 }
@@ -109,10 +111,17 @@ pub(crate) fn word_of(answer: &Answer) -> (&'static str, u64) {
 }
 
 impl ModelOrigin {
+    /// How long reservations are orphaned, in milliseconds.
+    pub const KEEP_MS: u64 = 10_000;
+
     /// An origin without a run, in a world that began at `begin`.
     pub fn new(begin: Instant) -> Self {
+        let mut origin = Origin::new(Arc::new(Budget::default()), COMMIT_TIMEOUT, 100);
+        origin.outbound.has_orphans = true;
+        origin.keep_ms = Self::KEEP_MS;
         Self {
-            origin: Origin::new(Arc::new(Budget::default()), COMMIT_TIMEOUT, 100),
+            origin,
+            claims: Vec::new(),
             begin,
             heard: Arc::default(),
             polls: Vec::new(),
@@ -132,11 +141,30 @@ impl ModelOrigin {
         }
         self.awake |= effects.wake;
         for ticket in effects.tickets {
-            if let Read::Poll(tubes) = &ticket.read {
-                let tubes = tubes.clone();
-                self.polls.push(Poll { ticket, tubes });
+            match ticket.read.clone() {
+                Read::Poll(tubes) => self.polls.push(Poll { ticket, tubes }),
+                Read::Holder(job, holder) => self.claims.push((ticket, job, holder)),
+                _ => {}
             }
         }
+        self.claims
+            .retain(|(ticket, ..)| self.origin.is_reading(ticket));
+    }
+
+    /// The job and the holder of each waiting claim.
+    pub fn claims(&self) -> impl Iterator<Item = (JobId, SessionId)> + '_ {
+        self.claims.iter().map(|(_, job, holder)| (*job, *holder))
+    }
+
+    /// Ends the wait of a claim: with `NOT_FOUND` if its holder exists, and otherwise by submitting it again.
+    pub fn decide_claim(&mut self, index: usize, holder_exists: bool, now: u64) {
+        let (ticket, ..) = self.claims.remove(index);
+        let now = self.at(now);
+        match holder_exists {
+            true => self.origin.read_answered(&ticket, Answer::NotFound, now),
+            false => self.origin.claim_again(&ticket, now),
+        }
+        self.settle();
     }
 
     /// Whether nothing follows from what happened last: nobody has heard anything, no poll has
@@ -413,6 +441,7 @@ impl Clone for ModelOrigin {
         let old = &self.origin;
         let mut copy = Self::new(self.begin);
         copy.polls = self.polls.clone();
+        copy.claims = self.claims.clone();
         copy.awake = self.awake;
         copy.heard.lock().extend(self.heard.lock().iter().cloned());
         let sessions = old

@@ -16,6 +16,8 @@ pub(crate) struct Outbound {
     pub(crate) budget: Arc<Budget>,
     /// Whether the cluster understands [`Rider::Identify`].
     pub(crate) identifies_workers: bool,
+    /// Whether the cluster has orphaned reservations and understands the commands that go with them.
+    pub(crate) has_orphans: bool,
 }
 
 impl Outbound {
@@ -25,6 +27,7 @@ impl Outbound {
             tubes: Tubes::default(),
             budget,
             identifies_workers: false,
+            has_orphans: false,
         }
     }
 
@@ -59,6 +62,19 @@ impl Outbound {
         if self.tubes.remove(tube, way) {
             self.tell(tube.clone(), false, None, None);
         }
+    }
+
+    /// As [`Self::lose`], for a session that the cluster has ended. Its client is expected back, so a pause is kept.
+    pub(crate) fn abandon(&mut self, tube: &TubeName, way: Way) {
+        if !self.tubes.remove(tube, way) {
+            return;
+        }
+        if self.has_orphans {
+            let rider = Rider::KeepPause(tube.clone());
+            let bytes = OWN_BYTES + tube.as_str().len();
+            self.push(&own_item(&rider), rider, None, bytes);
+        }
+        self.tell(tube.clone(), false, None, None);
     }
 
     /// A session has its interest back that it had lost.

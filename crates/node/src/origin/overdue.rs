@@ -61,7 +61,12 @@ impl Origin {
                     self.close(id, Some(CloseReason::OutcomeUnknown));
                 }
                 Overdue::Read => {
-                    connection.slots[0].state = State::Answered(Answer::InternalError);
+                    // The log has already shown that another session had the job.
+                    let answer = match connection.slots[0].holder {
+                        Some(_) => Answer::NotFound,
+                        None => Answer::InternalError,
+                    };
+                    connection.slots[0].state = State::Answered(answer);
                     go_on.push(id);
                 }
                 Overdue::Withdraw(place) => {

@@ -1,6 +1,6 @@
 use std::time::Instant;
 
-use trellis_types::{ConnectionId, JobId, TubeName};
+use trellis_types::{ConnectionId, JobId, SessionId, TubeName};
 
 /// A read that a connection waits for.
 #[derive(Clone, Debug)]
@@ -25,4 +25,6 @@ pub(crate) enum Read {
     StatsTube(TubeName),
     Stats,
     ListTubes,
+    /// Whether the session that has reserved this job still exists. If not, the command claims the job again.
+    Holder(JobId, SessionId),
 }

@@ -65,11 +65,6 @@ impl Session {
             return;
         }
         let now = crate::now();
-        if self.core.has_done(self.id, calls) {
-            calls.clear();
-            self.core.with_origin(|origin| origin.let_go(self.id, now));
-            return;
-        }
         self.core
             .with_origin(|origin| origin.submit(self.id, calls, now));
     }
@@ -127,7 +122,7 @@ impl Drop for Session {
         }
         self.core.with_origin(|origin| match self.blames_client {
             true => origin.disconnect(self.id),
-            false => origin.close(self.id, None),
+            false => origin.abandon(self.id),
         });
     }
 }

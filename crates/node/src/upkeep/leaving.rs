@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use trellis_consensus::Member;
@@ -10,13 +10,10 @@ use trellis_rpc::{Lane, pb};
 use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
 
 use super::{Status, health};
-use crate::{Members, membership::Stage};
+use crate::{Members, core::NOTICED_WITHIN, membership::Stage};
 
 /// Between two looks at the others.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
-
-/// How long balancers may take to notice that this node is not ready any more. Who comes until then is served.
-const NOTICED_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long another voter may take to report its state.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,27 +31,63 @@ impl Members {
         let begin = crate::now();
         let left = || limit.saturating_sub(crate::since(begin));
         state.draining.send_replace(true);
-        loop {
-            self.wait_while_needed(left).await;
-            if let Some(consensus) = state.consensus.get() {
-                consensus.may_stand(false);
-                self.step_down().await;
+        self.wait_while_needed(left).await;
+        let spared = async {
+            loop {
+                self.give_up_leadership().await;
+                self.leaves("disconnecting clients as they finish their reserved jobs".to_owned());
+                if self.is_spared(left).await {
+                    break;
+                }
+                self.wait_while_needed(left).await;
             }
-            self.leaves(
-                "waiting for load balancers to notice that this node is not ready".to_owned(),
-            );
-            if self.is_spared(left).await {
-                break;
-            }
-        }
-        if let Some(core) = state.core.get() {
-            self.leaves("disconnecting clients as they finish their reserved jobs".to_owned());
-            core.shed_clients(left()).await;
-        }
+        };
+        join(spared, self.shed_clients(left())).await;
         // That may have taken minutes, and another one may have died.
         self.wait_while_needed(left).await;
         self.drain().await;
         state.leaving.lock().step = Some(DRAINED.to_owned());
+    }
+
+    /// Lets clients finish their requests and jobs for up to `limit`, before a [`Self::drain`]. Unlike
+    /// [`Self::drain_waiting`], it does not wait for absent nodes.
+    pub async fn finish_work(&self, limit: Duration) {
+        self.0.draining.send_replace(true);
+        let while_useful = async {
+            self.give_up_leadership().await;
+            // One probe can fail without a reason.
+            while self.cluster_stays().await || self.cluster_stays().await {
+                sleep(LOOK_AGAIN).await;
+            }
+            info!("not waiting for clients, because the cluster is stopping or has no majority");
+        };
+        tokio::select! {
+            () = self.shed_clients(limit) => {}
+            () = while_useful => {}
+        }
+    }
+
+    async fn give_up_leadership(&self) {
+        if let Some(consensus) = self.0.consensus.get() {
+            consensus.may_stand(false);
+            self.step_down().await;
+        }
+    }
+
+    async fn shed_clients(&self, limit: Duration) {
+        if let Some(core) = self.0.core.get() {
+            core.shed_clients(limit).await;
+        }
+    }
+
+    /// Whether commands can be committed, and the other voters are not all stopping as well.
+    async fn cluster_stays(&self) -> bool {
+        let peers = self.probe_voters().await;
+        let membership = self.0.membership();
+        let present = peers.len() + usize::from(membership.is_voter(self.0.id()));
+        present * 2 > membership.all_voters().len()
+            && !all_drain(&peers)
+            && health::leader(&self.0).ok
     }
 
     /// Returns when the others can do without this node, or when no time is left.
@@ -172,12 +205,16 @@ fn needed(status: &Status) -> Option<String> {
 
 /// Whether this node belongs to a majority that will go on serving clients. `peers` are the other voters that respond.
 fn waiting_helps(hears_leader: bool, voters: usize, peers: &[pb::HelloReply]) -> bool {
-    if !peers.is_empty() && peers.iter().all(|peer| peer.draining) {
+    if all_drain(peers) {
         return false;
     }
     // If a peer leads and this node does not hear it, the peer has a majority without this node.
     let can_elect = (peers.len() + 1) * 2 > voters && !peers.iter().any(|peer| peer.leads);
     hears_leader || can_elect
+}
+
+fn all_drain(peers: &[pb::HelloReply]) -> bool {
+    !peers.is_empty() && peers.iter().all(|peer| peer.draining)
 }
 
 #[cfg(test)]

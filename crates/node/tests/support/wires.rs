@@ -160,6 +160,20 @@ impl PeerCalls for Wire {
         .boxed()
     }
 
+    fn has_session(
+        &self,
+        session: trellis_types::SessionId,
+    ) -> BoxFuture<'static, Result<pb::HasSessionReply, Status>> {
+        let (this, node) = (self.clone(), session.origin.node);
+        async move {
+            this.wires.passes(this.from, node).await;
+            let reply = this.wires.core(node)?.has_session(session.into());
+            this.wires.passes(node, this.from).await;
+            Ok(reply)
+        }
+        .boxed()
+    }
+
     fn census(
         &self,
         node: NodeId,

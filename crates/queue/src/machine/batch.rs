@@ -76,7 +76,12 @@ impl Machine {
                 // A session's last command: nothing behind it may begin a hold that nobody ends.
                 skipping.insert(*connection);
             }
-            verdicts.push(self.perform(session, command, out));
+            let verdict = self.perform(session, command, out);
+            if matches!(verdict, Verdict::Answer(Answer::HeldBy(_))) {
+                // The command may be submitted again, and later ones must not overtake it.
+                skipping.insert(*connection);
+            }
+            verdicts.push(verdict);
             self.serve_freed(out);
         }
         if let Some(Event::Batch { fate, .. }) = out.events.get_mut(at) {
@@ -84,7 +89,12 @@ impl Machine {
         }
     }
 
-    fn perform(&mut self, session: SessionId, command: &Command, out: &mut Outcome) -> Verdict {
+    pub(super) fn perform(
+        &mut self,
+        session: SessionId,
+        command: &Command,
+        out: &mut Outcome,
+    ) -> Verdict {
         Verdict::Answer(match command {
             Command::Put {
                 tube,
@@ -115,8 +125,19 @@ impl Machine {
                 self.end_wait(session, Answer::TimedOut, out);
                 return Verdict::Silent;
             }
-            Command::CloseSession { unseen, lost } => {
-                self.close_session(session, unseen, *lost, out);
+            Command::CloseSession {
+                unseen,
+                lost,
+                keep_ms,
+            } => {
+                self.close_session(session, unseen, *lost, *keep_ms, out);
+                return Verdict::Silent;
+            }
+            Command::Claim(command) => return self.claim(session, command, out),
+            Command::KeepPause(tube) => {
+                if let Some(tube) = self.names.get(tube).copied() {
+                    self.keep_pause(tube);
+                }
                 return Verdict::Silent;
             }
             Command::TubeRef { tube, set } => self.set_reference(session.origin, tube, *set),

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use trellis_types::{JobId, SessionId, Timestamp};
 
 use super::{Machine, managed::Abandonment};
-use crate::{Answer, MetaRow, Outcome, TubeId};
+use crate::{Answer, MetaRow, Outcome, TubeId, managed::AttemptOutcome};
 
 /// Everything that happens by itself, by kind; within a kind by (moment, id).
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -123,6 +123,10 @@ impl Machine {
         match kind {
             Kind::Delayed(job) => self.make_ready(job, out),
             Kind::Pause(tube) => self.end_pause(tube, out),
+            Kind::Ttr(job) if self.is_orphaned(job) => {
+                self.record_attempt(job, AttemptOutcome::Interrupted);
+                self.make_ready(job, out);
+            }
             Kind::Ttr(job) => {
                 self.meta.job_timeouts = self.meta.job_timeouts.saturating_add(1);
                 let count = |job: &mut super::jobs::Job| {

@@ -12,6 +12,7 @@ use super::{
     jobs::{Job, Jobs, Standing},
     managed::{LoadingQueues, is_lease},
     origin::Live,
+    pause::KEPT_FOR_PAUSE,
     tube::Tube,
 };
 use crate::{JobRow, JobState, Key, MetaRow, OriginRow, Row, TubeId, TubeRow, WaitRow, WorkerRow};
@@ -292,6 +293,9 @@ impl Loading {
                 format!("tube {} has a number that was never assigned", tube.name)
             })?;
             for origin in &tube.references {
+                if *origin == KEPT_FOR_PAUSE && tube.is_paused() {
+                    continue;
+                }
                 let live = machine.origins.get_mut(origin).ok_or_else(|| {
                     BadImage(format!(
                         "tube {} is referenced by {origin}, which is not open",
@@ -336,7 +340,8 @@ impl Loading {
                     JobState::Buried { sequence }
                 }
                 (Standing::Reserved, Some(hold))
-                    if is_lease(hold.holder) && tube.managed.is_some() =>
+                    if (is_lease(hold.holder) && tube.managed.is_some())
+                        || (hold.holder == SessionId::ORPHAN && machine.at_level_4()) =>
                 {
                     hold.state()
                 }

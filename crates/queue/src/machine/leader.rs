@@ -9,6 +9,9 @@ impl Machine {
             LeaderCommand::SuspendOrigin(origin) => self.suspend_origin(*origin),
             LeaderCommand::ResumeOrigin(origin) => self.resume_origin(*origin, out),
             LeaderCommand::ExpireOrigin(origin) => self.end_origin(*origin, out),
+            LeaderCommand::OrphanOrigin { origin, until } => {
+                self.orphan_origin(*origin, *until, out)
+            }
             LeaderCommand::TakeBack { origin, after } => self.take_back(*origin, *after, out),
             LeaderCommand::RetireNode(node) => self.retire_node(*node, out),
             LeaderCommand::Set(setting) => self.set(*setting),

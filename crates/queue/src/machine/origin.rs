@@ -110,6 +110,11 @@ impl Machine {
     ///
     /// Source: design 7; the order was checked exhaustively as a small model.
     pub(super) fn end_origin(&mut self, origin: OriginId, out: &mut Outcome) {
+        self.orphan_origin(origin, Timestamp(0), out);
+    }
+
+    /// As [`Self::end_origin`], but orphans reservations until this time.
+    pub(super) fn orphan_origin(&mut self, origin: OriginId, until: Timestamp, out: &mut Outcome) {
         let Some(live) = self.origins.get(&origin) else {
             return;
         };
@@ -135,6 +140,9 @@ impl Machine {
             self.unpark(SessionId { origin, connection });
         }
         for job in holds.into_values() {
+            if self.orphan(job, until) {
+                continue;
+            }
             self.record_attempt(job, AttemptOutcome::Interrupted);
             if planted(Bug::NodeLossIsFailure) && self.queue_of(job).is_some() {
                 self.fail(job, Failure::default(), |_| {}, out);
@@ -159,6 +167,7 @@ impl Machine {
             if let Some(tube) = self.tubes.get_mut(tube) {
                 tube.forget(origin);
             }
+            self.keep_pause(tube);
             self.reap_tube(tube);
         }
         out.events.push(Event::Ended(origin));

@@ -1,7 +1,10 @@
-use trellis_types::{Seconds, Timestamp, TubeName};
+use trellis_types::{OriginId, Seconds, SessionId, Timestamp, TubeName};
 
 use super::Machine;
 use crate::{Answer, Key, Outcome, TubeId};
+
+/// The reference that keeps a paused tube whose clients the cluster has disconnected. It ends with the pause.
+pub(super) const KEPT_FOR_PAUSE: OriginId = SessionId::ORPHAN.origin;
 
 impl Machine {
     /// Holds back a tube's ready jobs for `delay` from now, in place of any running pause; 0 ends
@@ -27,6 +30,7 @@ impl Machine {
             tube.pauses = tube.pauses.saturating_add(1);
         }
         self.offer(id, out);
+        self.reap_tube(id);
         Answer::Paused
     }
 
@@ -34,6 +38,17 @@ impl Machine {
     pub(super) fn end_pause(&mut self, id: TubeId, out: &mut Outcome) {
         self.set_pause(id, Seconds(0), Timestamp(0));
         self.offer(id, out);
+        self.reap_tube(id);
+    }
+
+    /// Keeps a paused tube until its pause ends, so that workers that move to another node find it paused.
+    pub(super) fn keep_pause(&mut self, id: TubeId) {
+        if self.at_level_4() && self.tubes.get(id).is_some_and(|tube| tube.is_paused()) {
+            self.touch(Key::Tube(id));
+            if let Some(tube) = self.tubes.get_mut(id) {
+                tube.refer(KEPT_FOR_PAUSE);
+            }
+        }
     }
 
     fn set_pause(&mut self, id: TubeId, pause: Seconds, until: Timestamp) {
@@ -48,6 +63,8 @@ impl Machine {
         tube.pause_until = until;
         if tube.is_paused() {
             self.due.pauses.insert((until, id));
+        } else {
+            tube.forget(KEPT_FOR_PAUSE);
         }
     }
 }

@@ -98,7 +98,7 @@ impl Machine {
     /// its holds return in order of reservation, each offered before the next.
     ///
     /// Of `unseen` it was never told. If the connection was `lost` the rest has failed, in a queue: else a
-    /// message that ends its worker would come back for ever.
+    /// message that ends its worker would come back for ever. With `keep_ms` it is orphaned instead.
     ///
     /// Source: design 7; protocol 6.9.
     pub(super) fn close_session(
@@ -106,6 +106,7 @@ impl Machine {
         session: SessionId,
         unseen: &Unseen,
         lost: bool,
+        keep_ms: u64,
         out: &mut Outcome,
     ) {
         if !planted(Bug::GrantToDeadSession) {
@@ -122,6 +123,8 @@ impl Machine {
                 unseen.from.is_some_and(|from| sequence >= from) || unseen.jobs.contains(&job);
             if unseen && counts {
                 self.make_ready_unseen(job, out);
+            } else if self.orphan(job, self.meta.now.after_ms(keep_ms)) {
+                continue;
             } else if lost && self.queue_of(job).is_some() {
                 self.abandon(job, Abandonment::Disconnected, |_| {}, out);
             } else {

@@ -70,12 +70,16 @@ fn command() -> impl Strategy<Value = Command> {
         (
             any::<Option<u64>>(),
             vec(any::<u64>().prop_map(JobId), 0..3),
-            any::<bool>()
+            any::<bool>(),
+            long()
         )
-            .prop_map(|(from, jobs, lost)| Command::CloseSession {
+            .prop_map(|(from, jobs, lost, keep_ms)| Command::CloseSession {
                 unseen: Unseen { from, jobs },
-                lost
+                lost,
+                keep_ms
             }),
+        job().prop_map(|job| Command::Claim(Box::new(Command::Touch { job }))),
+        Just(Command::Claim(Box::new(Command::EndWait))),
         Just(Command::EndWait),
     ]
 }
@@ -99,6 +103,8 @@ fn content() -> impl Strategy<Value = Content> {
         1 => origin().prop_map(LeaderCommand::SuspendOrigin),
         1 => origin().prop_map(LeaderCommand::ResumeOrigin),
         1 => origin().prop_map(LeaderCommand::ExpireOrigin),
+        1 => (origin(), long()).prop_map(|(origin, until)| LeaderCommand::OrphanOrigin { origin, until: Timestamp(until) }),
+        1 => Just(LeaderCommand::Set(trellis_queue::Setting::FeatureLevel(trellis_queue::FEATURE_LEVEL))),
         1 => (100..=u64::MAX).prop_map(|node| LeaderCommand::RetireNode(NodeId(node))),
     ];
     prop_oneof![

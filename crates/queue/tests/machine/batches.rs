@@ -213,6 +213,7 @@ fn end_wait_and_close_session_are_never_skipped() {
             Command::CloseSession {
                 unseen: Unseen::default(),
                 lost: false,
+                keep_ms: 0,
             },
         ),
     ]);
@@ -233,6 +234,7 @@ fn nothing_of_a_session_is_carried_out_behind_its_close() {
             Command::CloseSession {
                 unseen: Unseen::default(),
                 lost: false,
+                keep_ms: 0,
             },
         ),
         (ann, reserve(&["mail"])),

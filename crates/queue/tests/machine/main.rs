@@ -10,6 +10,7 @@ mod life;
 mod limits;
 mod naive;
 mod origins;
+mod orphans;
 mod paper_cluster;
 mod pausing;
 mod queues;

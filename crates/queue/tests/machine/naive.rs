@@ -4,6 +4,7 @@
 mod commands;
 mod leader;
 mod looking;
+mod orphans;
 
 use trellis_queue::{Answer, Content, Entry, Event};
 use trellis_types::{
@@ -189,7 +190,11 @@ impl Naive {
                     .iter_mut()
                     .find(|tube| tube.number == id[0])
                     .unwrap()
-                    .pause = None
+                    .pause = None;
+                self.drop_unwanted_tubes();
+            }
+            2 if self.holder(JobId(id[0])) == Some(SessionId::ORPHAN) => {
+                self.find(JobId(id[0])).unwrap().state = State::Ready;
             }
             2 => {
                 self.job_timeouts += 1;
@@ -324,6 +329,10 @@ impl Naive {
     }
 
     fn drop_unwanted_tubes(&mut self) {
+        for tube in self.tubes.iter_mut().filter(|tube| tube.pause.is_none()) {
+            tube.references
+                .retain(|origin| *origin != SessionId::ORPHAN.origin);
+        }
         let jobs = &self.jobs;
         self.tubes.retain(|tube| {
             tube.name.is_default()

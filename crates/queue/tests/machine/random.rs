@@ -41,6 +41,8 @@ enum DraftLeader {
     Suspend(NodeId, u64),
     Resume(NodeId, u64),
     Expire(NodeId, u64),
+    /// Its reservations are orphaned for so many milliseconds.
+    Orphan(NodeId, u64, u64),
     /// What it was given within so many milliseconds.
     TakeBack(NodeId, u64, u64),
     Word(LeaderCommand),
@@ -120,6 +122,10 @@ impl Author {
                             DraftLeader::Expire(node, off) => {
                                 LeaderCommand::ExpireOrigin(pick(node, *off))
                             }
+                            DraftLeader::Orphan(node, off, ms) => LeaderCommand::OrphanOrigin {
+                                origin: pick(node, *off),
+                                until: machine.now().after_ms(*ms),
+                            },
                             DraftLeader::TakeBack(node, off, ms) => LeaderCommand::TakeBack {
                                 origin: pick(node, *off),
                                 after: machine.now().before_ms(*ms),
@@ -208,6 +214,10 @@ fn priority() -> impl Strategy<Value = Priority> {
     select(vec![0, 1, 1023, 1024, u32::MAX]).prop_map(Priority)
 }
 
+fn keep_ms() -> impl Strategy<Value = u64> {
+    select(vec![0, 0, 1_000, 2_500, u64::MAX])
+}
+
 fn batch() -> impl Strategy<Value = DraftBatch> {
     let stray = prop_oneof![20 => Just(None), 1 => (0..3_u64).prop_map(|run| Some(Run(run)))];
     let seq = prop_oneof![20 => Just(0_i64), 1 => Just(-1_i64), 1 => Just(1_i64)];
@@ -222,9 +232,12 @@ fn batch() -> impl Strategy<Value = DraftBatch> {
 }
 
 fn item() -> impl Strategy<Value = Item> {
-    (1..=3_u64, command()).prop_map(|(connection, command)| Item {
+    (1..=3_u64, command(), any::<bool>()).prop_map(|(connection, command, claims)| Item {
         connection: ConnectionId(connection),
-        command,
+        command: match claims && command.claimed_job().is_some() {
+            true => Command::Claim(Box::new(command)),
+            false => command,
+        },
     })
 }
 
@@ -261,11 +274,13 @@ fn command() -> impl Strategy<Value = Command> {
         2 => job().prop_map(|job| Command::KickJob { job }),
         2 => (tube(), few).prop_map(|(tube, delay)| Command::PauseTube { tube, delay }),
         2 => Just(Command::EndWait),
-        2 => (proptest::option::of(0..40_u64), vec(job(), 0..2), any::<bool>())
-            .prop_map(|(from, jobs, lost)| Command::CloseSession {
+        2 => (proptest::option::of(0..40_u64), vec(job(), 0..2), any::<bool>(), keep_ms())
+            .prop_map(|(from, jobs, lost, keep_ms)| Command::CloseSession {
                 unseen: Unseen { from, jobs },
                 lost,
+                keep_ms,
             }),
+        1 => tube().prop_map(Command::KeepPause),
         4 => (tube(), any::<bool>()).prop_map(|(tube, set)| Command::TubeRef { tube, set }),
         1 => Just(Command::Undecodable),
     ]
@@ -287,6 +302,7 @@ fn leader_word() -> impl Strategy<Value = DraftLeader> {
         4 => (node(), off()).prop_map(|(node, off)| DraftLeader::Suspend(node, off)),
         5 => (node(), off()).prop_map(|(node, off)| DraftLeader::Resume(node, off)),
         2 => (node(), off()).prop_map(|(node, off)| DraftLeader::Expire(node, off)),
+        2 => (node(), off(), keep_ms()).prop_map(|(node, off, ms)| DraftLeader::Orphan(node, off, ms)),
         3 => (node(), off(), select(vec![0, 1, 1_000, 3_000]))
             .prop_map(|(node, off, ms)| DraftLeader::TakeBack(node, off, ms)),
         2 => Just(DraftLeader::Word(LeaderCommand::Tick)),

@@ -337,7 +337,8 @@ impl Story {
                 who,
                 Command::CloseSession {
                     unseen: Unseen::default(),
-                    lost: false
+                    lost: false,
+                    keep_ms: 0,
                 }
             ),
             Verdict::Silent

@@ -23,6 +23,7 @@ impl Story {
             Command::CloseSession {
                 unseen,
                 lost: false,
+                keep_ms: 0,
             },
         );
     }
@@ -63,6 +64,7 @@ fn a_node_may_name_what_it_kept_to_itself() {
         Command::CloseSession {
             unseen,
             lost: false,
+            keep_ms: 0,
         },
     );
     assert_eq!(

@@ -23,6 +23,7 @@ pub(super) fn encoded_len(item: &Item) -> usize {
         let inner = inner_len(&item.command);
         length.0 += key_len(number) + encoded_len_varint(inner as u64) + inner;
     }
+    length.uint(CLAIMS, is_claim(item).into());
     length.0
 }
 
@@ -33,6 +34,14 @@ pub(super) fn encode_into(item: &Item, buffer: &mut BytesMut) {
         encode_varint(inner_len(&item.command) as u64, buffer);
         fields(&item.command, buffer);
     }
+    buffer.uint(CLAIMS, is_claim(item).into());
+}
+
+/// The number of the field `Item.claims`.
+const CLAIMS: u32 = 25;
+
+fn is_claim(item: &Item) -> bool {
+    matches!(item.command, Command::Claim(_))
 }
 
 fn inner_len(command: &Command) -> usize {
@@ -66,6 +75,8 @@ fn number(command: &Command) -> Option<u32> {
         Command::Act(_) => 21,
         Command::ReplaceDocument(_) => 22,
         Command::Identify(_) => 23,
+        Command::KeepPause(_) => 24,
+        Command::Claim(command) => return number(command),
         Command::Undecodable => return None,
     })
 }
@@ -137,6 +148,7 @@ fn fields(command: &Command, out: &mut impl Fields) {
         Command::CloseSession {
             unseen: Unseen { from, jobs },
             lost,
+            keep_ms,
         } => {
             if let Some(from) = from {
                 out.present(1, *from);
@@ -145,7 +157,10 @@ fn fields(command: &Command, out: &mut impl Fields) {
                 out.present(2, job.0);
             }
             out.uint(3, (*lost).into());
+            out.uint(4, *keep_ms);
         }
+        Command::Claim(command) => fields(command, out),
+        Command::KeepPause(tube) => out.bytes(1, tube.as_str().as_bytes()),
         // Their bodies are not copied either: the messages share them.
         Command::SetQueue(set) => out.message(&pb::SetQueue::from(&**set)),
         Command::DropQueue(drop) => out.message(&pb::DropQueue::from(&**drop)),
@@ -220,6 +235,10 @@ pub(super) fn decode(raw: Bytes) -> Item {
             command: item
                 .command
                 .and_then(command)
+                .map(|command| match item.claims {
+                    true => Command::Claim(Box::new(command)),
+                    false => command,
+                })
                 .unwrap_or(Command::Undecodable),
         },
         Err(_) => Item {
@@ -295,7 +314,9 @@ fn command(command: pb::item::Command) -> Option<Command> {
                 jobs: close.unseen.into_iter().map(JobId).collect(),
             },
             lost: close.lost,
+            keep_ms: close.keep_ms,
         },
+        Wire::KeepPause(keep) => Command::KeepPause(name(&keep.tube)?),
         Wire::Identify(worker) => Command::Identify(worker::decode(worker)?),
         Wire::SetQueue(set) => Command::SetQueue(Box::new(managed::set_queue(set)?)),
         Wire::DropQueue(drop) => Command::DropQueue(Box::new(managed::drop_queue(drop)?)),
@@ -371,9 +392,13 @@ mod tests {
             job.clone().prop_map(|job| Command::KickJob { job }),
             (any_tube(), seconds()).prop_map(|(tube, delay)| Command::PauseTube { tube, delay }),
             Just(Command::EndWait),
+            any_tube().prop_map(Command::KeepPause),
+            job.clone()
+                .prop_map(|job| Command::Claim(Box::new(Command::Touch { job }))),
             (proptest::option::of(any::<u64>()), vec(job, 0..4)).prop_map(|(from, jobs)| {
                 Command::CloseSession {
                     lost: jobs.len() == 1,
+                    keep_ms: from.unwrap_or_default(),
                     unseen: Unseen { from, jobs },
                 }
             }),
@@ -406,6 +431,7 @@ mod tests {
         let raw = pb::Item {
             connection: 9,
             command: Some(pb::item::Command::Put(put)),
+            claims: false,
         };
         let item = decode(raw.encode_to_vec().into());
         assert_eq!(
@@ -423,6 +449,7 @@ mod tests {
         let raw = pb::Item {
             connection: 9,
             command: Some(reserve),
+            claims: false,
         };
         assert_eq!(
             decode(raw.encode_to_vec().into()).command,

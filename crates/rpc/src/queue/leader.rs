@@ -38,6 +38,10 @@ pub fn encode_leader(command: &LeaderCommand) -> Bytes {
             origin: Some((*origin).into()),
             after: after.0,
         }),
+        LeaderCommand::OrphanOrigin { origin, until } => Command::OrphanOrigin(pb::OrphanOrigin {
+            origin: Some((*origin).into()),
+            until: until.0,
+        }),
         LeaderCommand::JoinGroups(group) => Command::JoinGroups(group.0.into()),
         LeaderCommand::SetRouting(table) => Command::SetRouting((&**table).into()),
     };
@@ -83,6 +87,10 @@ pub fn decode_leader(raw: &Bytes) -> Result<LeaderCommand, BadFrame> {
         Command::TakeBack(back) => LeaderCommand::TakeBack {
             origin: back.origin.ok_or_else(unknown)?.into(),
             after: Timestamp(back.after),
+        },
+        Command::OrphanOrigin(orphan) => LeaderCommand::OrphanOrigin {
+            origin: orphan.origin.ok_or_else(unknown)?.into(),
+            until: Timestamp(orphan.until),
         },
         Command::JoinGroups(group) => {
             LeaderCommand::JoinGroups(GroupId(u16::try_from(group).map_err(|_| unknown())?))
@@ -138,6 +146,10 @@ mod tests {
             LeaderCommand::RecordFault,
             LeaderCommand::RecordQueueFault(TubeName::default_tube()),
             LeaderCommand::SkipIds(9),
+            LeaderCommand::OrphanOrigin {
+                origin,
+                until: Timestamp(8),
+            },
             LeaderCommand::ConfirmHealth(Timestamp(7)),
             LeaderCommand::RetireNode(NodeId(0)),
             LeaderCommand::TakeBack {

@@ -39,7 +39,7 @@ pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, now: Timesta
         }),
         held_by: view
             .holder
-            .filter(|holder| *holder != SessionId::default())
+            .filter(|holder| holder.origin != SessionId::default().origin)
             .map(|holder| Holder {
                 node: holder.origin.node.to_string(),
                 connection: holder.connection.0,

@@ -1,8 +1,9 @@
 //! A worker's subscriptions in other groups. A node of each group runs a session, and this node relays the frames.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt as _;
+use serde::{Deserialize, de::IgnoredAny};
 use tokio::sync::mpsc;
 use trellis_api::{Code, Problem};
 use trellis_node::{PassedCaller, WorkerSays};
@@ -25,12 +26,27 @@ pub(super) fn group_of(batch: u64) -> Option<GroupId> {
     u16::try_from(group).ok().map(GroupId)
 }
 
+/// The parts of a relayed frame that show whether it delivers or settles a batch.
+#[derive(Default, Deserialize)]
+struct FrameHead {
+    batch: Option<u64>,
+    messages: Option<IgnoredAny>,
+    results: Option<IgnoredAny>,
+}
+
+/// A frame of a group's session, or `None` at its end.
+type Relayed = (GroupId, Option<String>);
+
 pub(super) struct RemoteSessions {
     sessions: BTreeMap<GroupId, mpsc::Sender<WorkerSays>>,
     /// The identity with which the sessions were opened.
     caller: Option<PassedCaller>,
-    sender: mpsc::Sender<Option<String>>,
-    receiver: mpsc::Receiver<Option<String>>,
+    sender: mpsc::Sender<Relayed>,
+    receiver: mpsc::Receiver<Relayed>,
+    /// The batches that the worker has received and not settled.
+    unsettled: BTreeSet<u64>,
+    /// New batches are not relayed. They are released when their session closes.
+    is_draining: bool,
 }
 
 impl Default for RemoteSessions {
@@ -41,6 +57,8 @@ impl Default for RemoteSessions {
             caller: None,
             sender,
             receiver,
+            unsettled: BTreeSet::new(),
+            is_draining: false,
         }
     }
 }
@@ -52,7 +70,38 @@ impl RemoteSessions {
 
     /// The next frame for the worker; `None` if a session has ended. Cancel-safe.
     pub(super) async fn receive(&mut self) -> Option<String> {
-        self.receiver.recv().await.flatten()
+        loop {
+            let (group, text) = self.receiver.recv().await?;
+            let Some(text) = text else {
+                self.sessions.remove(&group);
+                self.unsettled
+                    .retain(|batch| group_of(*batch) != Some(group));
+                return None;
+            };
+            let head: FrameHead = serde_json::from_str(&text).unwrap_or_default();
+            match head.batch {
+                Some(_) if head.messages.is_some() && self.is_draining => continue,
+                Some(batch) if head.messages.is_some() => drop(self.unsettled.insert(batch)),
+                Some(batch) if head.results.is_some() => drop(self.unsettled.remove(&batch)),
+                _ => {}
+            }
+            return Some(text);
+        }
+    }
+
+    /// Relays no more batches, and ends the sessions whose batches are settled. Returns whether all have ended.
+    pub(super) fn drain(&mut self) -> bool {
+        self.is_draining = true;
+        let is_idle = |group: &GroupId, _: &mut _| {
+            !self
+                .unsettled
+                .iter()
+                .any(|batch| group_of(*batch) == Some(*group))
+        };
+        for (_, outgoing) in self.sessions.extract_if(.., is_idle) {
+            end(&outgoing, true);
+        }
+        self.sessions.is_empty()
     }
 
     /// Whether the worker still has the permissions with which the sessions were opened.
@@ -76,12 +125,12 @@ impl RemoteSessions {
             let sender = self.sender.clone();
             tokio::spawn(async move {
                 while let Some(frame) = incoming.next().await {
-                    if sender.send(Some(frame.text)).await.is_err() {
+                    if sender.send((to, Some(frame.text))).await.is_err() {
                         return;
                     }
                 }
                 // The worker may have disconnected.
-                let _ = sender.send(None).await;
+                let _ = sender.send((to, None)).await;
             });
             self.sessions.insert(to, outgoing);
         }
@@ -108,15 +157,19 @@ impl RemoteSessions {
     /// Ends all sessions.
     pub(super) fn close(&mut self, is_clean: bool) {
         for (_, outgoing) in std::mem::take(&mut self.sessions) {
-            // If this is lost, the deliveries do not count as failed.
-            let _ = outgoing.try_send(WorkerSays {
-                leaves: is_clean,
-                disconnected: !is_clean,
-                ..WorkerSays::default()
-            });
+            end(&outgoing, is_clean);
         }
         self.receiver.close();
     }
+}
+
+fn end(outgoing: &mpsc::Sender<WorkerSays>, is_clean: bool) {
+    // If this is lost, the deliveries do not count as failed.
+    let _ = outgoing.try_send(WorkerSays {
+        leaves: is_clean,
+        disconnected: !is_clean,
+        ..WorkerSays::default()
+    });
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ pub(crate) struct Session {
     last_batch: u64,
     collecting: FuturesUnordered<BoxFuture<'static, Collected>>,
     cancel: watch::Sender<bool>,
-    /// The node is shutting down, so the session ends once its batches are settled.
+    /// A node that the session uses is shutting down, so the session ends once its batches are settled.
     is_draining: bool,
 }
 
@@ -103,9 +103,19 @@ impl Session {
         let mut ping = interval(PING_INTERVAL);
         let mut verify = interval(VERIFY_INTERVAL);
         verify.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while !(self.is_draining && self.batches.is_empty()) {
+        let Ok(mut drain) = local.node().map(|node| node.core().drain_guard()) else {
+            return Ending::Redirected;
+        };
+        loop {
+            if self.is_draining && self.remote.drain() && self.batches.is_empty() {
+                break;
+            }
             let is_connected = tokio::select! {
                 () = &mut closed => break,
+                () = drain.draining(), if !self.is_draining => {
+                    self.is_draining = true;
+                    true
+                }
                 _ = ping.tick() => transport.ping().await,
                 _ = verify.tick(), if self.auth.has_token() => match self.auth.revocation().await {
                     None => true,
@@ -119,8 +129,12 @@ impl Session {
                 }
                 frame = self.remote.receive() => match frame {
                     Some(text) if self.remote.is_authorized(&self.auth).await => transport.send(text).await,
-                    // The worker has lost its permissions, or its batches in that group.
-                    _ => break,
+                    Some(_) => break,
+                    // The worker has lost a group's subscriptions, and restores them when it reconnects.
+                    None => {
+                        self.is_draining = true;
+                        true
+                    }
                 },
                 incoming = transport.receive() => match incoming {
                     Incoming::Frame(text) => self.handle_frame(&text, transport).await,

@@ -196,7 +196,7 @@ pub(super) async fn run(
     tokio::spawn(door.run(node.clone()));
 
     supervisor.started();
-    let result = keep(&node, &drainer, &mut signals).await;
+    let result = keep(&node, &drainer, &mut signals, &supervisor).await;
     supervisor.stopping();
     drop((pid_file, lock));
     result
@@ -318,7 +318,12 @@ fn names_others(settings: &Settings) -> bool {
 }
 
 /// Waits for the end of a node that runs.
-async fn keep(node: &Node, drainer: &Arc<Drainer>, signals: &mut Signals) -> Result<(), Failure> {
+async fn keep(
+    node: &Node,
+    drainer: &Arc<Drainer>,
+    signals: &mut Signals,
+    supervisor: &Supervisor,
+) -> Result<(), Failure> {
     let (drained, mut is_drained) = watch::channel(false);
     let mut draining = false;
     loop {
@@ -330,14 +335,17 @@ async fn keep(node: &Node, drainer: &Arc<Drainer>, signals: &mut Signals) -> Res
                 }
                 Told::Stop if draining => {
                     tracing::info!("received a second signal; stopping immediately");
+                    // Otherwise the closing sockets would release the reservations of workers that are still running.
+                    node.core().shut(Some("this node is shutting down"));
                     return Ok(());
                 }
                 Told::Stop => {
                     tracing::info!("shutting down gracefully; a second signal stops the node immediately");
                     draining = true;
+                    supervisor.stops_within(drainer.limit + AFTER_DRAIN_MAX);
                     let (drainer, drained) = (Arc::clone(drainer), drained.clone());
                     tokio::spawn(async move {
-                        drainer.run().await;
+                        drainer.shut_down().await;
                         drained.send_replace(true);
                     });
                 }
@@ -374,6 +382,9 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(300);
 /// How long clients of WebSockets may take to hear that this node stops.
 const GOODBYES_WITHIN: Duration = Duration::from_secs(1);
 
+/// How long a node may take to exit after `drain_timeout_s`. The shipped stop timeouts allow for this.
+const AFTER_DRAIN_MAX: Duration = Duration::from_secs(15);
+
 /// Makes the node ready to be stopped, within a bound, or to be rebuilt.
 #[derive(Clone)]
 struct Drainer {
@@ -387,12 +398,30 @@ struct Drainer {
 }
 
 impl Drainer {
+    /// Lets clients finish their work, then closes the remaining connections.
+    async fn shut_down(&self) {
+        let Some(node) = self.slot.get() else { return };
+        tokio::join!(
+            self.finish_webhooks(),
+            node.members().finish_work(self.limit)
+        );
+        self.close(node).await;
+    }
+
+    /// Closes all connections without waiting for running jobs.
     async fn run(&self) {
         let Some(node) = self.slot.get() else { return };
+        self.finish_webhooks().await;
+        self.close(node).await;
+    }
+
+    async fn finish_webhooks(&self) {
         if let Some(push) = self.push.get() {
-            // Receivers that have a message are to be heard.
             push.finish(self.limit / 2).await;
         }
+    }
+
+    async fn close(&self, node: &Node) {
         if timeout(self.limit, node.members().drain()).await.is_err() {
             tracing::warn!(limit = ?self.limit, "the drain timed out");
         }
@@ -463,6 +492,7 @@ impl Actions for Drainer {
 fn node_settings(settings: &Settings) -> NodeSettings {
     NodeSettings {
         node_lease: settings.node_lease,
+        keep_reservations: settings.keep_reservations,
         commit_timeout: settings.commit_timeout,
         reads: if settings.reads_local {
             Reads::Local

@@ -47,6 +47,11 @@ impl Supervisor {
         LIVES.call_once(|| drop(tokio::spawn(self.clone().live())));
     }
 
+    /// Extends the unit's `TimeoutStopSec`, which does not know `drain_timeout_s`.
+    pub(super) fn stops_within(&self, limit: Duration) {
+        self.tell(&format!("EXTEND_TIMEOUT_USEC={}", limit.as_micros()));
+    }
+
     /// It was told to stop.
     pub(super) fn stopping(&self) {
         self.tell("STOPPING=1");

@@ -92,3 +92,16 @@ volumeMounts:
   {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end }}
+
+{{- /* config.drain_timeout_s in seconds. The server also accepts durations such as "2min". */}}
+{{- define "trellis.drainTimeoutSeconds" -}}
+{{- $value := get (.Values.config | default dict) "drain_timeout_s" | default 30 }}
+{{- $seconds := 0 }}
+{{- range regexFindAll "[0-9]+ *[a-z]*" (kindIs "string" $value | ternary $value (int64 $value) | toString | lower) -1 }}
+{{- $unit := regexFind "[a-z]+" . }}
+{{- $number := regexFind "[0-9]+" . | atoi }}
+{{- $factor := get (dict "m" 60 "h" 3600 "d" 86400 "w" 604800) (trunc 1 $unit) | default 1 }}
+{{- $seconds = add $seconds (eq $unit "ms" | ternary (div $number 1000) (mul $number $factor)) }}
+{{- end }}
+{{- $seconds }}
+{{- end }}

@@ -22,8 +22,8 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       {{- include "trellis.pod" . | nindent 6 }}
-      # The drain, plus time for the process to exit.
-      terminationGracePeriodSeconds: {{ add .Values.drainSeconds 60 }}
+      # The preStop drain, the wait after SIGTERM, and time for the process to exit.
+      terminationGracePeriodSeconds: {{ add .Values.drainSeconds (include "trellis.drainTimeoutSeconds" .) 30 }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -170,6 +170,7 @@ pub(crate) fn commands(c: &mut Criterion) {
         world.tell(&by_job(count, |_| Command::CloseSession {
             unseen: Unseen::default(),
             lost: false,
+            keep_ms: 0,
         }))
     });
 }

@@ -37,7 +37,7 @@ pub(super) fn check(run: &Run, plan: &Plan, coverage: &mut Coverage) -> Vec<Find
     };
     let mut hands: HashMap<u64, u64> = HashMap::new();
     for op in &run.ops {
-        if let Some(Reply::Reserved { .. }) = op.answer() {
+        if let Some(Reply::Reserved { .. } | Reply::Touched) = op.answer() {
             let since = hands.entry(op.connection).or_insert(op.from);
             *since = (*since).min(op.from);
         }

@@ -194,10 +194,9 @@ impl<'a> Part<'a> {
         } else {
             rules.without(Rule::Counters)
         };
-        let bounds = self.run.header.bounds;
         let world = World::new(
             rules,
-            bounds,
+            self.run,
             self.run.standstill(&self.groups()),
             &self.plan.ends,
             self.single,

@@ -2,7 +2,8 @@ use std::collections::HashMap;
 
 use super::{Rule, Rules};
 use crate::{
-    history::{Bounds, JobState, JobStats, MILLI, Nanos, SECOND},
+    Run,
+    history::{JobState, JobStats, MILLI, Nanos, SECOND},
     standstill::Standstills,
 };
 
@@ -88,6 +89,7 @@ pub(crate) struct Stand {
 /// What the model knows of the whole run.
 #[derive(Clone, Debug)]
 pub(crate) struct World<'a> {
+    run: &'a Run,
     pub(crate) rules: Rules,
     pub(crate) early: Nanos,
     late: Nanos,
@@ -102,12 +104,14 @@ pub(crate) struct World<'a> {
 impl<'a> World<'a> {
     pub(crate) fn new(
         rules: Rules,
-        bounds: Bounds,
+        run: &'a Run,
         standstill: Standstills<'a>,
         ends: &'a HashMap<u64, Nanos>,
         exact: bool,
     ) -> Self {
+        let bounds = run.header.bounds;
         Self {
+            run,
             rules,
             early: bounds.early_ms.saturating_mul(MILLI),
             late: bounds.late_ms.saturating_mul(MILLI),
@@ -301,9 +305,22 @@ impl Job {
         self.reserves.raise(counts && world.exact, world.exact);
     }
 
+    /// Whether `session` may take over the reservation of a failed node.
+    pub(crate) fn may_be_taken_over(
+        &self,
+        session: u64,
+        window: Window,
+        world: &World<'_>,
+    ) -> bool {
+        matches!(self.phase, Phase::Held { by, .. }
+            if by != session && world.run.may_take_over(by, session, window.from, window.to))
+    }
+
     /// Whether `session` may settle it.
-    pub(crate) fn is_held_by(&self, session: u64, rules: Rules) -> bool {
+    pub(crate) fn is_held_by(&self, session: u64, window: Window, world: &World<'_>) -> bool {
+        let rules = world.rules;
         match self.phase {
+            _ if self.may_be_taken_over(session, window, world) => true,
             Phase::Held { by, .. } => {
                 by == session || !rules.have(Rule::SingleHold) || !rules.have(Rule::Outdated)
             }
@@ -359,8 +376,9 @@ impl Job {
         seen: &JobStats,
         window: Window,
         spare: u32,
-        rules: Rules,
+        world: &World<'_>,
     ) -> Option<u32> {
+        let rules = world.rules;
         let (state, least, most) = match self.phase {
             Phase::Absent | Phase::Gone => return None,
             Phase::Ready => (JobState::Ready, 0, 0),
@@ -370,9 +388,13 @@ impl Job {
                 from.saturating_sub(window.to),
                 until.saturating_sub(window.from),
             ),
-            Phase::Held { from, until, .. } => (
+            Phase::Held { by, from, until } => (
                 JobState::Reserved,
-                from.saturating_sub(window.to),
+                // An orphaned reservation ends with its grace period.
+                match world.run.may_be_orphaned(by, window.from, window.to) {
+                    true => 0,
+                    false => from.saturating_sub(window.to),
+                },
                 until.saturating_sub(window.from),
             ),
         };

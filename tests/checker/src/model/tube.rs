@@ -221,7 +221,7 @@ impl<'a> Tube<'a> {
                 done: true,
             } => self.each_from(*job, Some(*by), window, |job, _| {
                 let free = !matches!(job.phase, Phase::Held { .. } | Phase::Absent | Phase::Gone);
-                let may = free || job.is_held_by(*by, self.world.rules);
+                let may = free || job.is_held_by(*by, window, &self.world);
                 job.phase = Phase::Gone;
                 may.then_some(0)
             }),
@@ -279,7 +279,7 @@ impl<'a> Tube<'a> {
             } => {
                 let spare = self.spare_ghosts(window);
                 self.each(*job, window, |job| {
-                    job.shows(seen, window, spare, self.world.rules)
+                    job.shows(seen, window, spare, &self.world)
                 })
             }
             Act::Counts { seen } => self.counts(seen, window),
@@ -379,7 +379,7 @@ impl<'a> Tube<'a> {
         act: impl Fn(&mut Job, Window),
     ) -> Options {
         self.each_from(at, Some(by), window, |job, window| {
-            let may = job.is_held_by(by, self.world.rules);
+            let may = job.is_held_by(by, window, &self.world);
             act(job, window);
             may.then_some(0)
         })
@@ -393,7 +393,10 @@ impl<'a> Tube<'a> {
             let may = match job.phase {
                 Phase::Ready => true,
                 Phase::Delayed { .. } | Phase::Buried { .. } => !in_turn,
-                Phase::Held { .. } => !self.world.rules.have(Rule::SingleHold),
+                Phase::Held { .. } => {
+                    !self.world.rules.have(Rule::SingleHold)
+                        || (!in_turn && job.may_be_taken_over(by, within, &self.world))
+                }
                 Phase::Absent | Phase::Gone => false,
             };
             job.hold(by, &self.facts[at], within, &self.world);

@@ -75,6 +75,7 @@ impl Script {
         self.rests = false;
         if self.chance(self.profile.reconnects_permille) {
             self.lost();
+            self.held.clear();
             return Step::Reconnect;
         }
         let call = self.call();
@@ -82,12 +83,11 @@ impl Script {
         Step::Ask(call)
     }
 
-    /// The connection is gone, and with it what it held.
+    /// The connection is gone. Like a real worker, the client goes on to settle its jobs on the next one.
     pub fn lost(&mut self) {
         if let Some(errand) = &mut self.errand {
             errand.lost();
         }
-        self.held.clear();
         self.asked = None;
     }
 

@@ -82,6 +82,10 @@ pub enum Action {
     Ask(usize),
     /// A node looks again for its polls.
     Look(usize),
+    /// A node learns that the holder of a claimed job still exists.
+    HolderExists(usize, usize),
+    /// A node has applied that the holder of a claimed job has lost it or is suspended.
+    HolderGone(usize, usize),
 }
 
 impl World {
@@ -150,6 +154,17 @@ impl World {
             |index: Option<usize>| loose || index.is_some_and(|index| index <= this.applied);
         if this.polls.iter().any(|asked| ready(asked.index)) {
             out.push(Action::Look(node));
+        }
+        for (claim, (job, holder)) in origin.claims().enumerate() {
+            if this.machine.active_holder(job) != Some(holder) {
+                out.push(Action::HolderGone(node, claim));
+            }
+            let mut origins = self.nodes.iter().filter_map(|node| node.origin.as_ref());
+            if origins
+                .any(|it| it.open() == Some(holder.origin) && it.has_session(holder.connection))
+            {
+                out.push(Action::HolderExists(node, claim));
+            }
         }
     }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use trellis_queue::{
-    Batch, Command, Content, Entry, Event, Fate, JobState, LeaderCommand, Machine, OriginRow,
-    Outcome, Row, Verdict,
+    Answer, Batch, Command, Content, Entry, Event, Fate, JobState, LeaderCommand, Machine,
+    OriginRow, Outcome, Row, Verdict,
 };
 use trellis_types::{OriginId, Run, SessionId, Timestamp};
 
@@ -185,7 +185,11 @@ impl Court {
                 }
             }
             self.set_last(origin, seq - 1)?;
-            verdicts.extend(self.one(batch, item.connection, item.command.clone()));
+            let verdict = self.one(batch, item.connection, item.command.clone());
+            if matches!(verdict, Some(Verdict::Answer(Answer::HeldBy(_)))) {
+                skipping.insert(item.connection);
+            }
+            verdicts.extend(verdict);
         }
         self.set_last(origin, seq)?;
         self.out.events.insert(

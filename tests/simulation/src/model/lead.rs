@@ -1,7 +1,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
-use trellis_node::model::{ModelDeliveries, ModelMerger};
-use trellis_queue::{Content, Entry, LeaderCommand};
+use trellis_node::model::{ModelDeliveries, ModelMerger, ModelOrigin};
+use trellis_queue::{Content, Entry, LeaderCommand, Machine};
 use trellis_rpc::queue::decode_batch;
 use trellis_types::{OriginId, Timestamp};
 
@@ -43,6 +43,13 @@ impl World {
             && let Some(open) = view.open
         {
             commands.extend(self.take_back(leader, open));
+            if open.run < origin.run {
+                let until = self.clock().after_ms(ModelOrigin::KEEP_MS);
+                commands.push(LeaderCommand::OrphanOrigin {
+                    origin: open,
+                    until,
+                });
+            }
         }
         commands.push(command);
         self.append(leader, Content::Leader(commands));
@@ -237,7 +244,23 @@ impl World {
             }
         }
         let (machine, outcome) = law::apply(&self.tip, &entry, setup.dropped)?;
-        Arc::make_mut(&mut self.promises).committed(setup, &entry, &outcome, &machine)?;
+        let timer_events = match self.tip.next_due().is_some_and(|due| due <= entry.at) {
+            true => {
+                let tick = Entry {
+                    at: entry.at,
+                    content: Content::Leader(vec![LeaderCommand::Tick]),
+                };
+                Machine::clone(&self.tip).apply(&tick).events.len()
+            }
+            false => 0,
+        };
+        Arc::make_mut(&mut self.promises).committed(
+            setup,
+            &entry,
+            &outcome,
+            timer_events,
+            &machine,
+        )?;
         self.tip = Arc::new(machine);
         self.log.push_back(Arc::new(Committed {
             mark,

@@ -46,6 +46,10 @@ struct Record {
     withdrawn: BTreeSet<usize>,
     /// What the log gave and took back before the client knew: it is asked once more.
     again: BTreeSet<usize>,
+    /// Replies whose job was taken over before the client had them. The node may already have been sending them.
+    taken_over: BTreeMap<usize, Told>,
+    /// The claim that found another holder, until it is submitted again or answered.
+    claiming: Option<usize>,
     /// Polls that were answered without the log.
     unlogged: BTreeSet<usize>,
     closed: bool,
@@ -59,7 +63,7 @@ fn told(answer: &Answer) -> Told {
         Answer::TimedOut => ("TIMED_OUT", 0),
         Answer::Deleted => ("DELETED", 0),
         Answer::Released => ("RELEASED", 0),
-        Answer::NotFound => ("NOT_FOUND", 0),
+        Answer::NotFound | Answer::HeldBy(_) => ("NOT_FOUND", 0),
         Answer::OutOfMemory => ("OUT_OF_MEMORY", 0),
         _ => ("another word", 0),
     }
@@ -85,6 +89,8 @@ impl Promises {
                 parked: VecDeque::new(),
                 withdrawn: BTreeSet::new(),
                 again: BTreeSet::new(),
+                taken_over: BTreeMap::new(),
+                claiming: None,
                 unlogged: BTreeSet::new(),
                 closed: false,
             },
@@ -101,26 +107,38 @@ impl Promises {
         setup: &Setup,
         entry: &Entry,
         outcome: &Outcome,
+        timer_events: usize,
         machine: &Machine,
     ) -> Result<(), String> {
         let mut batches: Vec<&Batch> = Vec::new();
+        let mut commands: &[LeaderCommand] = &[];
         match &entry.content {
             Content::Batches(all) => batches.extend(all),
-            Content::Leader(commands) => {
-                for command in commands {
-                    match command {
-                        LeaderCommand::SuspendOrigin(origin) => {
-                            self.suspended.insert(*origin);
-                        }
-                        LeaderCommand::ResumeOrigin(origin) => {
-                            self.suspended.remove(origin);
-                        }
-                        _ => {}
-                    }
-                }
+            Content::Leader(all) => commands = all,
+        }
+        // Timers fire before the entry's commands, and may still serve an origin that the entry suspends.
+        let (timers, others) = outcome
+            .events
+            .split_at(timer_events.min(outcome.events.len()));
+        self.observe(setup, timers, &mut batches)?;
+        for command in commands {
+            match command {
+                LeaderCommand::SuspendOrigin(origin) => drop(self.suspended.insert(*origin)),
+                LeaderCommand::ResumeOrigin(origin) => drop(self.suspended.remove(origin)),
+                _ => {}
             }
         }
-        for event in &outcome.events {
+        self.observe(setup, others, &mut batches)?;
+        self.look(machine)
+    }
+
+    fn observe(
+        &mut self,
+        setup: &Setup,
+        events: &[Event],
+        batches: &mut Vec<&Batch>,
+    ) -> Result<(), String> {
+        for event in events {
             match event {
                 Event::Batch { origin, seq, fate } => {
                     // Batches that are refused and carried out bear the same names; they come in
@@ -135,9 +153,17 @@ impl Promises {
                     }
                 }
                 Event::Deferred { session, answer } => self.deferred(*session, answer)?,
-                Event::TakenBack { session, job } => {
+                Event::TakenOver { session, job } if !self.suspended.contains(&session.origin) => {
+                    return Err(format!(
+                        "STOLEN: job {job} was taken from {session}, which is active"
+                    ));
+                }
+                Event::TakenBack { session, job } | Event::TakenOver { session, job } => {
                     if let Some(record) = self.sessions.get_mut(session) {
-                        record.taken_back(job.0);
+                        let place = record.taken_back(job.0);
+                        if let (Some(place), Event::TakenOver { .. }) = (place, event) {
+                            record.taken_over.insert(place, ("RESERVED", job.0));
+                        }
                     }
                 }
                 Event::Ended(origin) => {
@@ -148,7 +174,7 @@ impl Promises {
                 Event::Opened(_) | Event::Retired(_) => {}
             }
         }
-        self.look(machine)
+        Ok(())
     }
 
     fn carried_out(
@@ -181,7 +207,11 @@ impl Promises {
                 Command::EndWait => continue,
                 _ => {}
             }
-            let place = record.place_of(setup, &item.command);
+            let command = match &item.command {
+                Command::Claim(command) => command,
+                command => command,
+            };
+            let place = record.place_of(setup, command);
             let Some(place) = place else {
                 return Err(format!(
                     "DOUBLE: {session} did {:?} more often than it was said",
@@ -205,9 +235,12 @@ impl Promises {
                         return Err(format!("ABSENT: job {job} went to {session}, suspended"));
                     }
                     if word == "DELETED"
-                        && let Command::Delete { job } = item.command
+                        && let Command::Delete { job } = command
                     {
                         self.deleted.insert(job.0);
+                    }
+                    if matches!(answer, Answer::HeldBy(_)) {
+                        record.claiming = Some(place);
                     }
                     record.outcomes.insert(place, (word, job));
                 }
@@ -246,7 +279,7 @@ impl Promises {
                 Row::Job(row) => {
                     jobs.insert(row.id.0);
                     match row.state {
-                        JobState::Reserved { holder, .. } => holder,
+                        JobState::Reserved { holder, .. } if holder != SessionId::ORPHAN => holder,
                         _ => continue,
                     }
                 }
@@ -303,12 +336,16 @@ impl Promises {
         };
         let place = record.heard;
         record.heard += 1;
+        record.claiming.take_if(|claim| *claim == place);
         let script = &setup.scripts[record.node][record.client];
         let Some(said) = script.get(place) else {
             return Err(format!(
                 "REPLY: {word:?} to {session}, which said nothing more"
             ));
         };
+        if record.taken_over.remove(&place) == Some(word) && record.again.remove(&place) {
+            record.outcomes.insert(place, word);
+        }
         let outcome = record.outcomes.get(&place);
         let pending = record.next <= place || record.again.contains(&place);
         match word.0 {
@@ -361,22 +398,22 @@ impl Promises {
 impl Record {
     /// A job is not this session's any more, and what it got it for is asked once more. That its client was
     /// not told shows in the job's count.
-    fn taken_back(&mut self, job: u64) {
+    fn taken_back(&mut self, job: u64) -> Option<usize> {
         let given = |(_, word): &(&usize, &Told)| **word == ("RESERVED", job);
-        let place = self.outcomes.iter().rev().find(given);
-        if let Some(place) = place.map(|(place, _)| *place)
-            && self.heard <= place
-        {
-            self.outcomes.remove(&place);
-            self.again.insert(place);
+        let (&place, _) = self.outcomes.iter().rev().find(given)?;
+        if self.heard > place {
+            return None;
         }
+        self.outcomes.remove(&place);
+        self.again.insert(place);
+        Some(place)
     }
 
     /// Which of the client's commands this is.
     fn place_of(&self, setup: &Setup, command: &Command) -> Option<usize> {
         let script = &setup.scripts[self.node][self.client];
         let next = |wanted: &dyn Fn(Word) -> bool| {
-            let again = self.again.iter().copied();
+            let again = self.claiming.into_iter().chain(self.again.iter().copied());
             again.chain(self.next..script.len()).find(|place| {
                 wanted(script[*place])
                     && !self.unlogged.contains(place)
@@ -402,6 +439,15 @@ impl Record {
     /// The log carries a command out: not twice, and none before it may be missing.
     fn in_order(&mut self, setup: &Setup, session: SessionId, place: usize) -> Result<(), String> {
         let script = &setup.scripts[self.node][self.client];
+        match self.claiming.take() {
+            Some(claim) if claim == place => return Ok(()),
+            Some(claim) => {
+                return Err(format!(
+                    "ORDER: #{place} of {session} overtook the claim #{claim}"
+                ));
+            }
+            None => {}
+        }
         if self.again.remove(&place) {
             return Ok(());
         }

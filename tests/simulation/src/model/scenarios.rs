@@ -181,6 +181,20 @@ pub fn scenarios() -> Vec<Scenario> {
             },
         ),
         scenario(
+            "takeover-after-a-crash",
+            [&[Delete(1), Put], &[], &[Put, ReserveJob(1)], &[]],
+            Faults { crashes: 1, ..none },
+        ),
+        scenario(
+            "takeover-while-suspended",
+            [&[ReserveJob(1)], &[], &[Put, ReserveJob(1), Delete(1)], &[]],
+            Faults {
+                absences: 1,
+                suspensions: 1,
+                ..none
+            },
+        ),
+        scenario(
             "tube-references",
             [&[], &[], &[Reserve, Use], &[Use]],
             Faults {

@@ -130,6 +130,16 @@ impl World {
                 }
             }
             Action::Look(node) => self.look(node, setup)?,
+            Action::HolderExists(node, claim) | Action::HolderGone(node, claim) => {
+                let this = &mut self.nodes[node];
+                if let Some(origin) = &mut this.origin {
+                    origin.decide_claim(
+                        claim,
+                        matches!(action, Action::HolderExists(..)),
+                        this.now,
+                    );
+                }
+            }
         }
         for node in 0..NODES {
             self.settle(node, setup)?;
@@ -279,7 +289,7 @@ impl World {
                 .any(|event| matches!(event, Event::Ended(ended) if Some(*ended) == own));
             // More had been sent behind a reserve than can be put in order again.
             let taken = committed.events.iter().any(|event| {
-                matches!(event, Event::TakenBack { session, .. } if Some(session.origin) == own)
+                matches!(event, Event::TakenBack { session, .. } | Event::TakenOver { session, .. } if Some(session.origin) == own)
             });
             this.excused |= ends || taken;
             let (term, machine) = (committed.term, &committed.machine);

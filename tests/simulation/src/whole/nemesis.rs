@@ -297,10 +297,14 @@ impl Nemesis {
             }
             Fault::Drain => {
                 // What SIGTERM does; the process ends a moment later.
-                world.houses[victim].spawn(|node| async move {
+                let limit = self.random.random_range(0..3_000);
+                world.houses[victim].spawn(move |node| async move {
+                    node.members()
+                        .finish_work(std::time::Duration::from_millis(limit))
+                        .await;
                     node.members().drain().await;
                 });
-                let ends = world.now + self.random.random_range(300..2_500);
+                let ends = world.now + limit + self.random.random_range(300..2_500);
                 self.note(world, fault, "drain", vec![victim], ends, Undo::Nothing);
                 return;
             }

@@ -331,6 +331,9 @@ pub(super) async fn serve_worker(
     mut from_worker: Streaming<WorkerSays>,
 ) -> Result<BoxStream<'static, Result<WorkerHears, Status>>, Status> {
     let api = api(state)?;
+    if *state.draining.borrow() {
+        return Err(Status::unavailable("this node is draining"));
+    }
     let first = timeout(WORKER_OPEN_TIMEOUT, from_worker.message()).await;
     let first = first
         .map_err(|_| Status::deadline_exceeded("the worker stream did not identify its caller"))?;

@@ -23,12 +23,12 @@ use super::{
 use crate::{
     Answer, CloseReason, Core,
     groups::{LegEnd, LegEvent, LegRequest},
-    origin::Phase,
+    origin::{Origin, Phase},
 };
 
 /// How long reservations outlive a broken stream. The other node closes its clients' connections within four
 /// seconds of losing contact, and their jobs must not go to other clients before that.
-const GRACE: Duration = Duration::from_secs(3);
+const GRACE_MS: u64 = 3_000;
 
 /// An event and the id of its session.
 type SessionEvent = (u64, LegEvent);
@@ -61,10 +61,17 @@ pub(crate) fn serve(
                 Ok(None) => return,
                 Err(_) => {
                     sessions.core.report_incident();
+                    // Orphaned reservations last long enough, and their workers can take them over at once.
+                    let origin = |origin: &mut Origin| {
+                        origin.orphans_reservations() && origin.keep_ms >= GRACE_MS
+                    };
+                    if sessions.core.0.with_origin(origin) {
+                        return;
+                    }
                     for leg in sessions.all.values_mut().flatten() {
                         leg.handle(LegRequest::HalfClose);
                     }
-                    tokio::time::sleep(GRACE).await;
+                    tokio::time::sleep(Duration::from_millis(GRACE_MS)).await;
                     return;
                 }
             }

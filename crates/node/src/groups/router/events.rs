@@ -41,6 +41,13 @@ impl Router {
                     );
                 }
             }
+            LegEvent::Polled(number, availability)
+                if self.reservations_poll.is_some_and(|(it, _)| it == number) =>
+            {
+                if availability.is_some_and(|it| !it.holds) {
+                    self.clear_reservations(group);
+                }
+            }
             LegEvent::Polled(number, availability) => {
                 if !self.on_confirmation(group, number, availability, now) {
                     self.on_poll_result(group, number, availability, now);
@@ -155,6 +162,10 @@ impl Router {
                         ..Noted::default()
                     }));
                 }
+            }
+            // It may have taken over the reservation.
+            (Request::Touch(job), Answer::Touched) => {
+                self.held.insert(*job);
             }
             (
                 Request::Delete(job)

@@ -7,6 +7,7 @@ mod gather;
 mod legs;
 mod plan;
 mod reserve;
+mod shedding;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -79,6 +80,10 @@ pub(crate) struct Router {
     quitting: Option<Instant>,
     /// The node is shutting down. Commands in flight are answered, but no new ones start.
     leaving: Option<CloseReason>,
+    /// While the node drains: the time of the latest command or answer. No reserve is executed if this is set.
+    quiet_since: Option<Instant>,
+    /// While the node drains: the number and time of the latest poll for the client's reservations.
+    reservations_poll: Option<(u64, Instant)>,
     closed: bool,
     last_poll: u64,
     actions: Vec<Action>,
@@ -174,6 +179,8 @@ impl Router {
             input_ended: false,
             quitting: None,
             leaving: None,
+            quiet_since: None,
+            reservations_poll: None,
             closed: false,
             last_poll: 0,
             actions: Vec::new(),
@@ -209,10 +216,11 @@ impl Router {
             || self.bytes >= limits::CONNECTION_ROUTED_BYTES
     }
 
-    pub(crate) fn enqueue(&mut self, calls: Vec<Call>) {
+    pub(crate) fn enqueue(&mut self, calls: Vec<Call>, now: Instant) {
         if self.input_ended || self.leaving.is_some() {
             return;
         }
+        self.note_activity(now);
         self.bytes += calls.iter().map(Call::bytes).sum::<usize>();
         self.slots.extend(calls.into_iter().map(|call| Slot {
             call,
@@ -238,12 +246,6 @@ impl Router {
         self.input_ended = true;
     }
 
-    /// Closes the connection so that the client moves to another node. The client holds no job, and is either
-    /// not reserving or would have to wait.
-    pub(crate) fn drain(&mut self) {
-        self.leaving = Some(CloseReason::Drained);
-    }
-
     /// Whether a client that is being drained must first receive an answer. Reserves are excluded, because
     /// the connection would close while the client works on the job.
     fn owes_answer(&self) -> bool {
@@ -263,7 +265,7 @@ impl Router {
         self.expire_reference_wait(now);
         let mut index = 0_usize;
         loop {
-            index = index.saturating_sub(self.flush());
+            index = index.saturating_sub(self.flush(now));
             while let Some(slot) = self.slots.get(index)
                 && !matches!(slot.state, State::Queued(_))
             {
@@ -273,7 +275,7 @@ impl Router {
                 break;
             }
         }
-        self.flush();
+        self.flush(now);
         self.poll_confirmation(now);
         if self.input_ended && self.slots.is_empty() {
             self.close(CloseReason::HalfClosed);
@@ -293,29 +295,35 @@ impl Router {
     }
 
     /// Emits the completed answers at the front of the pipeline and returns their number.
-    fn flush(&mut self) -> usize {
+    fn flush(&mut self, now: Instant) -> usize {
         let mut flushed = 0;
-        while let Some(Slot {
-            state: State::Answered(_),
-            ..
-        }) = self.slots.front()
-        {
-            if let Some(Slot {
-                state: State::Answered(answer),
-                call,
-                ..
-            }) = self.slots.pop_front()
-            {
-                self.bytes = self.bytes.saturating_sub(call.bytes());
-                self.first += 1;
-                flushed += 1;
-                self.actions.push(Action::Answer(answer));
-            }
+        while self.refused_reserve().is_none() && self.emit_first(now) {
+            flushed += 1;
         }
         self.slots.release_spare();
         self.watched.release_spare();
         self.legs.values_mut().for_each(VecDeque::release_spare);
         flushed
+    }
+
+    /// Emits the answer to the first call if it has one, and returns whether it did.
+    fn emit_first(&mut self, now: Instant) -> bool {
+        let first = self
+            .slots
+            .pop_front_if(|slot| matches!(slot.state, State::Answered(_)));
+        let Some(Slot {
+            state: State::Answered(answer),
+            call,
+            ..
+        }) = first
+        else {
+            return false;
+        };
+        self.bytes = self.bytes.saturating_sub(call.bytes());
+        self.first += 1;
+        self.actions.push(Action::Answer(answer));
+        self.note_activity(now);
+        true
     }
 
     fn next_wakeup(&self, now: Instant) -> Option<Instant> {

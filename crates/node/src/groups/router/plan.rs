@@ -181,6 +181,9 @@ impl Router {
             | Request::StatsJob(job) => one(self.group_of(*job)),
             Request::Stats | Request::ListTubes => Plan::Gather,
 
+            Request::Reserve | Request::ReserveWithTimeout(_) if self.quiet_since.is_some() => {
+                Plan::Answer(Answer::TimedOut)
+            }
             Request::Reserve | Request::ReserveWithTimeout(_) => {
                 let groups = self.reserve_groups();
                 let mut groups = groups.iter();

@@ -153,6 +153,16 @@ impl Router {
         }
     }
 
+    /// Ends the reserve without a job, unless a group is already executing it.
+    pub(super) fn cancel_reserve(&mut self) {
+        if self
+            .reserve_mut()
+            .is_some_and(|reserve| reserve.phase != Phase::Taking)
+        {
+            self.finish_reserve(Answer::TimedOut);
+        }
+    }
+
     /// Polls again after the routing table has changed.
     pub(super) fn restart_poll(&mut self, now: Instant) {
         if self

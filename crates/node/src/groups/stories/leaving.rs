@@ -1,6 +1,11 @@
 //! A node that is to stop lets its clients go, those too that wait or work in another group.
 
+use std::time::Duration;
+
+use trellis_types::ConnectionId;
+
 use super::{AWAY, HOME, Request, World, put, tube, works_on};
+use crate::shedding::Shedding;
 
 impl World {
     /// As a node does with a client that has no job there.
@@ -61,4 +66,33 @@ fn a_node_knows_who_has_jobs_of_another_group() {
     let away: Vec<_> = got.filter(|job| job.group() == AWAY).collect();
     world.say(bob, away.into_iter().map(Request::Delete));
     assert!(!world.people[bob].router.holds_elsewhere());
+}
+
+#[test]
+fn a_draining_router_ends_its_wait_and_closes_after_two_seconds() {
+    for tubes in [&["here"] as &[_], &["away"], &["away", "here"]] {
+        let mut world = World::begins();
+        let (producer, worker) = (world.person(), world.person());
+        world.say(worker, works_on(tubes));
+        world.say(worker, [Request::Reserve]);
+        world.hears(worker);
+        let since = world.groups[&HOME].now;
+        let shed = |world: &mut World, seconds| {
+            let (shedding, now) = (
+                Shedding::new(since, 0),
+                since + Duration::from_secs(seconds),
+            );
+            world.people[worker]
+                .router
+                .shed(shedding, ConnectionId(1), false, now);
+            world.settles();
+        };
+        shed(&mut world, 0);
+        world.say(producer, [Request::Use(tube(tubes[0])), put("a")]);
+        shed(&mut world, 1);
+        assert_eq!(world.hears(worker), [""; 0], "{tubes:?}");
+        shed(&mut world, 2);
+        assert_eq!(world.hears(worker), ["closed: Drained"], "{tubes:?}");
+        assert_eq!(world.jobs(), (1, 0), "{tubes:?}");
+    }
 }

@@ -130,7 +130,8 @@ impl World {
 
     fn say(&mut self, who: usize, said: impl IntoIterator<Item = Request>) {
         let calls = said.into_iter().map(Call::from).collect();
-        self.people[who].router.enqueue(calls);
+        let now = self.groups[&HOME].now;
+        self.people[who].router.enqueue(calls, now);
         self.settles();
     }
 

@@ -137,6 +137,10 @@ impl Connection {
             return None;
         };
         let bytes = slot.call.bytes() + self.watch_bytes(&slot.call);
+        let command = match slot.is_claim {
+            true => Command::Claim(Box::new(command)),
+            false => command,
+        };
         Some((command, slot.since, bytes))
     }
 

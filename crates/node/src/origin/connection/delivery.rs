@@ -91,6 +91,7 @@ impl Connection {
         now: Instant,
         outbound: &mut Outbound,
     ) -> TakenBack {
+        self.reserved.remove(&job);
         let place = self.slots.iter().position(|slot| {
             matches!(&slot.state, State::Withheld(answer, _) if given(answer).contains(&job))
         });

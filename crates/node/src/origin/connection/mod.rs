@@ -1,14 +1,20 @@
+mod claims;
 mod commands;
 mod delivery;
 mod kicking;
 #[cfg(feature = "model")]
 mod model;
 mod pump;
+mod shedding;
 mod undo;
 
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+    time::Instant,
+};
 
-use trellis_types::{ConnectionId, JobId, Seconds, TubeName};
+use trellis_types::{ConnectionId, JobId, Seconds, SessionId, TubeName};
 use trellis_wire::beanstalk::Request;
 
 use super::{
@@ -56,7 +62,13 @@ pub(crate) struct Connection {
     /// Parked reserves: one, but for a moment more, when a wait ends inside the batch that the
     /// next one begins in.
     parked: usize,
-    /// The batch of the first reserve that may be parked. Nothing of a later one may be sent.
+    /// Submitted claims whose outcome is not known yet.
+    claims: usize,
+    /// The jobs that the session has reserved, according to its answers.
+    reserved: BTreeSet<JobId>,
+    /// While the node drains: the time of the latest command or answer. The session receives no jobs if this is set.
+    pub(crate) quiet_since: Option<Instant>,
+    /// The batch of the first claim, or of the first reserve that may be parked. Nothing of a later one may be sent.
     guard: Option<u64>,
     /// Jobs that it was given when it had shut its sending side, and was not told of.
     unseen: Vec<JobId>,
@@ -102,6 +114,10 @@ pub(crate) struct Slot {
     counted: bool,
     /// Submitted as a reserve that may park: counted in [`Connection::reserves`].
     parks: bool,
+    /// Submitted as a claim: counted in [`Connection::claims`].
+    is_claim: bool,
+    /// The session that had the job when the claim was applied.
+    pub(crate) holder: Option<SessionId>,
     undo: Option<Undo>,
     /// How far a kick is that is carried out in portions.
     kicking: Kicking,
@@ -168,6 +184,9 @@ impl Connection {
             identified: false,
             reserves: 0,
             parked: 0,
+            claims: 0,
+            reserved: BTreeSet::new(),
+            quiet_since: None,
             guard: None,
             unseen: Vec::new(),
             portion: usize::MAX,
@@ -188,6 +207,8 @@ impl Connection {
             since: None,
             counted: false,
             parks: false,
+            is_claim: false,
+            holder: None,
             undo: None,
             kicking: Kicking::default(),
         });
@@ -274,6 +295,8 @@ impl Connection {
             // It may have had it before, and not known.
             self.unseen.retain(|unseen| unseen != job);
         }
+        self.end_claim(place);
+        self.track_reservations(place, &answer);
         self.slots[place].state = State::Answered(answer);
         self.lift_guard();
     }
@@ -307,7 +330,7 @@ impl Connection {
     }
 
     fn lift_guard(&mut self) {
-        if !self.may_be_parked() {
+        if !self.may_be_parked() && self.claims == 0 {
             self.guard = None;
         }
     }
@@ -321,6 +344,7 @@ impl Connection {
     /// Moves the answered calls at the front on their way out.
     pub(crate) fn flush(&mut self) {
         while !self.is_cut_short()
+            && self.refused_reserve().is_none()
             && matches!(
                 self.slots.front(),
                 Some(Slot {

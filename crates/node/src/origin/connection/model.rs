@@ -36,6 +36,9 @@ impl Connection {
             identified: self.identified,
             reserves: self.reserves,
             parked: self.parked,
+            claims: self.claims,
+            reserved: self.reserved.clone(),
+            quiet_since: self.quiet_since,
             guard: self.guard,
             unseen: self.unseen.clone(),
             portion: self.portion,
@@ -53,7 +56,7 @@ impl Connection {
         (&self.used, &self.watched).hash(hash);
         (self.half, self.left, self.over, self.end_wait, self.known).hash(hash);
         (self.reserves, self.parked, self.portion, self.kicks).hash(hash);
-        self.unseen.hash(hash);
+        (&self.unseen, &self.reserved).hash(hash);
         self.guard.map(|number| batches.age_of(number)).hash(hash);
         for slot in &self.slots {
             // Which it is follows from its number: a client of a world follows its script.
@@ -65,6 +68,7 @@ impl Connection {
                 Call::Refer(refer) => (refer.watches, refer.begins).hash(hash),
             }
             (slot.parks, &slot.undo, slot.kicking).hash(hash);
+            (slot.is_claim, slot.holder).hash(hash);
             slot.since
                 .map(|since| since.duration_since(begin))
                 .hash(hash);
@@ -121,6 +125,8 @@ impl Slot {
             since: self.since,
             counted: self.counted,
             parks: self.parks,
+            is_claim: self.is_claim,
+            holder: self.holder,
             undo: self.undo.clone(),
             kicking: self.kicking,
         }

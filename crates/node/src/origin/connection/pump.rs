@@ -12,7 +12,7 @@ use trellis_types::{
 };
 use trellis_wire::beanstalk::Request;
 
-use super::{Connection, Course, Kind, Pump, State, Undo, commands::Work};
+use super::{Connection, Course, Kind, Pump, State, Undo, commands::Work, shedding::takes_jobs};
 use crate::{
     Answer, Call, CloseReason, Counters, Refer,
     call::Noted,
@@ -103,6 +103,18 @@ impl Connection {
                 State::Answered(Answer::Told(Box::new(refused)))
             }
             Work::Log(_) if overdue => State::Answered(Answer::InternalError),
+            Work::Log(command) if self.quiet_since.is_some() && takes_jobs(&command) => {
+                State::Answered(Answer::TimedOut)
+            }
+            Work::Log(command)
+                if let Some(holder) = self.slots[place].holder
+                    && let Some(job) = command.claimed_job() =>
+            {
+                if place > 0 {
+                    return false;
+                }
+                self.read(Read::Holder(job, holder), pump)
+            }
             Work::Log(Command::Pull(pull)) if place == 0 && is_look(&pull) => {
                 self.read(Read::Poll(vec![pull.tube]), pump)
             }
@@ -120,15 +132,19 @@ impl Connection {
                     self.slots[place].parks = true;
                 }
                 self.kicks = matches!(command, Command::KickPortion { .. });
+                let is_claim = self.needs_claim(&command, pump.outbound);
+                self.slots[place].is_claim = is_claim;
+                self.claims += usize::from(is_claim);
                 self.known |= match &command {
                     Command::Reserve { .. } | Command::ReserveJob { .. } => true,
+                    Command::Touch { .. } => is_claim,
                     Command::Pull(pull) => parks || !pull.lease,
                     _ => false,
                 };
                 let early =
                     planted(Bug::DeleteBeforeCommit) && matches!(command, Command::Delete { .. });
                 let batch = self.submit(place, command, bytes, pump.now, pump.outbound);
-                if parks {
+                if parks || is_claim {
                     self.guard.get_or_insert(batch);
                 }
                 match early {
@@ -159,12 +175,16 @@ impl Connection {
         now: Instant,
         outbound: &mut Outbound,
     ) -> u64 {
-        if matches!(
-            command,
-            Command::Reserve { .. } | Command::ReserveJob { .. }
-        ) {
-            self.identify(outbound);
+        let is_claim = self.slots[place].is_claim;
+        match command {
+            Command::Reserve { .. } | Command::ReserveJob { .. } => self.identify(outbound),
+            Command::Touch { .. } if is_claim => self.identify(outbound),
+            _ => {}
         }
+        let command = match is_claim {
+            true => Command::Claim(Box::new(command)),
+            false => command,
+        };
         let since = *self.slots[place].since.get_or_insert(now);
         let item = Item {
             connection: self.id,

@@ -15,6 +15,7 @@ impl Connection {
         let first_held = self.slots.len() - self.held;
         for place in (place..first_held).rev() {
             self.take_back(place, outbound);
+            self.end_claim(place);
             let slot = &mut self.slots[place];
             if std::mem::replace(&mut slot.parks, false) {
                 self.reserves = self.reserves.saturating_sub(1);

@@ -5,6 +5,7 @@ mod deliveries;
 mod kicks;
 mod pipelines;
 mod sessions;
+mod shedding;
 mod tube_refs;
 mod without_a_majority;
 

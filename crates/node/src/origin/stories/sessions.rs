@@ -388,7 +388,7 @@ fn one_session_may_be_let_go_while_the_others_stay() {
     assert_eq!(ann.hears(), ["closed: Drained"]);
     assert_eq!(bob.hears(), ["closed: Drained"]);
     assert_eq!(eve.hears(), ["inserted 1", "reserved 1"]);
-    assert_eq!(story.origin.staying(), [eve.id]);
+    assert_eq!(story.origin.session_ids(), [eve.id]);
 }
 
 /// Found by simulation: a wait of two seconds that reached a leaving node just before the end was

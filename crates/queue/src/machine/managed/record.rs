@@ -1,7 +1,7 @@
 //! Reports what happens to the messages of queues: records for the archive, and timings for metrics. Nothing here
 //! changes replicated state.
 
-use trellis_types::JobId;
+use trellis_types::{JobId, Timestamp};
 
 use super::super::Machine;
 use crate::{
@@ -38,7 +38,14 @@ impl Machine {
         let Some((hold, job)) = self.holds.get(&id).zip(self.jobs.get(id)) else {
             return;
         };
-        let (number, started, at) = (job.reserves, hold.since, self.meta.now);
+        let started = match (hold.since, self.hold_length(id)) {
+            // A reservation that `touch` has taken over has no start, so the latest `touch` stands in for it.
+            (Timestamp(0), Some(length)) if self.at_level_4() => {
+                hold.deadline.before_ms(length.as_ms())
+            }
+            (since, _) => since,
+        };
+        let (number, at) = (job.reserves, self.meta.now);
         if outcome == AttemptOutcome::Interrupted {
             self.report.excused = self.report.excused.saturating_add(1);
         }

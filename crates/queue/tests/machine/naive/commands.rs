@@ -47,7 +47,11 @@ impl Naive {
                     if matches!(item.command, Command::CloseSession { .. }) {
                         skipped.push(session);
                     }
-                    self.command(session, &item.command)
+                    let verdict = self.command(session, &item.command);
+                    if matches!(verdict, Verdict::Answer(Answer::HeldBy(_))) {
+                        skipped.push(session);
+                    }
+                    verdict
                 })
                 .collect();
             caused = std::mem::replace(&mut self.events, before);
@@ -216,7 +220,14 @@ impl Naive {
                 }
                 return Verdict::Silent;
             }
-            Command::CloseSession { unseen, .. } => {
+            Command::Claim(command) => return self.claim(session, command),
+            Command::KeepPause(tube) => {
+                self.keep_pause(tube);
+                return Verdict::Silent;
+            }
+            Command::CloseSession {
+                unseen, keep_ms, ..
+            } => {
                 self.waits.retain(|wait| wait.session != session);
                 let counts = self.feature_level >= 2;
                 self.return_holds(
@@ -226,6 +237,7 @@ impl Naive {
                             && (unseen.jobs.contains(&job)
                                 || unseen.from.is_some_and(|from| which >= from))
                     },
+                    now.after_ms(*keep_ms),
                 );
                 return Verdict::Silent;
             }
@@ -329,6 +341,7 @@ impl Naive {
         &mut self,
         whose: impl Fn(SessionId) -> bool,
         unseen: impl Fn(u64, JobId) -> bool,
+        keep_until: Timestamp,
     ) {
         let mut holds: Vec<(u64, JobId)> = self
             .jobs
@@ -340,6 +353,9 @@ impl Naive {
             .collect();
         holds.sort_unstable();
         for (which, id) in holds {
+            if !unseen(which, id) && self.orphan(id, keep_until) {
+                continue;
+            }
             let job = self.find(id).unwrap();
             job.state = State::Ready;
             job.unseen += u32::from(unseen(which, id));

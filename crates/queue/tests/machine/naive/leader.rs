@@ -1,7 +1,7 @@
 //! What the leader says.
 
 use trellis_queue::{Event, LeaderCommand, Setting};
-use trellis_types::OriginId;
+use trellis_types::{OriginId, Timestamp};
 
 use super::{Naive, Node, State};
 
@@ -38,6 +38,7 @@ impl Naive {
                 self.dispatch();
             }
             LeaderCommand::ExpireOrigin(origin) => self.end(*origin),
+            LeaderCommand::OrphanOrigin { origin, until } => self.end_keeping(*origin, *until),
             LeaderCommand::TakeBack { origin, after } => {
                 let mut taken: Vec<_> = self
                     .jobs
@@ -102,6 +103,10 @@ impl Naive {
     }
 
     pub(super) fn end(&mut self, origin: OriginId) {
+        self.end_keeping(origin, Timestamp(0));
+    }
+
+    fn end_keeping(&mut self, origin: OriginId, until: Timestamp) {
         let Some(known) = self
             .nodes
             .iter_mut()
@@ -113,7 +118,12 @@ impl Naive {
         known.last_seq = 0;
         known.suspended = false;
         self.waits.retain(|wait| wait.session.origin != origin);
-        self.return_holds(|who| who.origin == origin, |_, _| false);
+        self.return_holds(|who| who.origin == origin, |_, _| false, until);
+        for tube in self.tubes.clone() {
+            if tube.references.contains(&origin) {
+                self.keep_pause(&tube.name);
+            }
+        }
         for tube in &mut self.tubes {
             tube.references.retain(|other| *other != origin);
         }

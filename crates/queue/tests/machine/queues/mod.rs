@@ -216,7 +216,11 @@ impl Story {
     /// The client's connection breaks while its node goes on.
     fn is_lost(&mut self, who: SessionId) {
         let unseen = Unseen::default();
-        let close = Command::CloseSession { unseen, lost: true };
+        let close = Command::CloseSession {
+            unseen,
+            lost: true,
+            keep_ms: 0,
+        };
         assert_eq!(self.says(who, close), Verdict::Silent);
     }
 

@@ -269,13 +269,23 @@ fn command() -> impl Strategy<Value = Command> {
             delay: Seconds(delay)
         }),
         Just(Command::EndWait),
+        (1..12_u64, 0..3_usize).prop_map(|(job, kind)| {
+            let job = JobId(job);
+            let commands = [
+                Command::Touch { job },
+                Command::Delete { job },
+                Command::ReserveJob { job },
+            ];
+            Command::Claim(Box::new(commands[kind].clone()))
+        }),
         Just(Command::Identify(WorkerInfo::at(
             Protocol::Beanstalk,
             "::1".to_owned()
         ))),
-        any::<bool>().prop_map(|lost| Command::CloseSession {
+        (any::<bool>(), 0..3_u64).prop_map(|(lost, seconds)| Command::CloseSession {
             unseen: Unseen::default(),
-            lost
+            lost,
+            keep_ms: seconds * 1_000,
         }),
     ];
     prop_oneof![

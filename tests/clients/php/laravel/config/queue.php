@@ -11,7 +11,7 @@ return [
             'port' => $port,
             'queue' => getenv('TUBE'),
             'retry_after' => 30,
-            'block_for' => 5,
+            'block_for' => getenv('BLOCK_FOR') === false ? 5 : (int) getenv('BLOCK_FOR'),
         ],
     ],
     'failed' => ['driver' => 'null'],

@@ -1,0 +1,23 @@
+<?php
+
+/** Puts jobs until the process is killed. `$connect` returns a function that puts one job on its own connection. */
+function produce(callable $connect): void
+{
+    $put = null;
+    for ($number = 0;; $number++) {
+        $key = getmypid() . "-$number";
+        try {
+            $put ??= $connect();
+            $put($key);
+            echo "put $key\n";
+        } catch (Exception) {
+            echo "put-failed $key\n";
+            $put = null;
+        }
+        if (getenv('CONNECT') === 'per-request') {
+            $put = null;
+            gc_collect_cycles();
+        }
+        usleep(1000 * (int) getenv('PUT_INTERVAL_MS'));
+    }
+}

@@ -1,0 +1,103 @@
+//! Counts the events that the programs print.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+/// The counts by application.
+#[derive(Default)]
+pub(super) struct Report(pub(super) BTreeMap<&'static str, Counts>);
+
+#[derive(Default)]
+pub(super) struct Counts {
+    /// The keys of the acknowledged jobs.
+    pub(super) puts: BTreeSet<String>,
+    /// How often each job was started.
+    pub(super) runs: BTreeMap<String, usize>,
+    pub(super) failed: BTreeSet<String>,
+    failed_puts: usize,
+    exits: usize,
+}
+
+impl Counts {
+    pub(super) fn parse(events: &str) -> Self {
+        let mut counts = Self::default();
+        for line in events.lines() {
+            let (event, key) = line.split_once(' ').unwrap_or((line, ""));
+            match event {
+                "put" => drop(counts.puts.insert(key.to_owned())),
+                "run" => *counts.runs.entry(key.to_owned()).or_default() += 1,
+                "failed" => drop(counts.failed.insert(key.to_owned())),
+                "put-failed" => counts.failed_puts += 1,
+                "exit" => counts.exits += 1,
+                // PHP prints its exceptions to standard output.
+                _ => {}
+            }
+        }
+        counts
+    }
+
+    /// The acknowledged jobs that neither ran nor failed.
+    pub(super) fn lost(&self) -> Vec<&str> {
+        let is_lost = |key: &&String| !self.runs.contains_key(*key) && !self.failed.contains(*key);
+        self.puts
+            .iter()
+            .filter(is_lost)
+            .map(String::as_str)
+            .collect()
+    }
+
+    pub(super) fn repeated(&self) -> Vec<&str> {
+        let repeated = self.runs.iter().filter(|(_, runs)| **runs > 1);
+        repeated.map(|(key, _)| key.as_str()).collect()
+    }
+
+    fn row(&self) -> [usize; COLUMNS.len()] {
+        let unrun = self
+            .failed
+            .iter()
+            .filter(|key| !self.runs.contains_key(*key));
+        [
+            self.puts.len(),
+            self.lost().len(),
+            self.repeated().len(),
+            self.failed.len(),
+            unrun.count(),
+            self.exits,
+            self.failed_puts,
+        ]
+    }
+}
+
+const COLUMNS: [&str; 7] = [
+    "jobs",
+    "lost",
+    "run twice",
+    "failed",
+    "failed unrun",
+    "worker exits",
+    "failed puts",
+];
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let total: [usize; COLUMNS.len()] =
+            std::array::from_fn(|column| self.0.values().map(|it| it.row()[column]).sum());
+        writeln!(
+            f,
+            "{:18}{}",
+            "",
+            COLUMNS.map(|name| format!("{name:>14}")).concat()
+        )?;
+        let rows = self.0.iter().map(|(name, counts)| (*name, counts.row()));
+        for (name, row) in rows.chain([("total", total)]) {
+            writeln!(
+                f,
+                "{name:18}{}",
+                row.map(|count| format!("{count:>14}")).concat()
+            )?;
+        }
+        Ok(())
+    }
+}
