@@ -447,7 +447,7 @@ impl Run {
     /// away ends beside a ready job; a poll never does, nor one who waits in several groups: he looks again. A draining
     /// node hands out no jobs at all.
     pub fn is_firm(&self, op: &Operation) -> bool {
-        if self.had_fault(&DRAINS, op.from, op.heard) {
+        if self.is_during_drain(op) {
             return false;
         }
         let poll = matches!(
@@ -460,6 +460,11 @@ impl Run {
         let spans =
             matches!(&op.call, Call::Reserve { tubes, .. } if self.groups.are_spanned(tubes));
         poll || spans || (self.header.bounds.firm_waits && self.is_quiet(op.from, op.heard))
+    }
+
+    /// Whether a node was stopping with `SIGTERM` during this operation.
+    pub(crate) fn is_during_drain(&self, op: &Operation) -> bool {
+        self.had_fault(&DRAINS, op.from, op.heard)
     }
 
     /// Whether only the group of the asked node had to do with it.

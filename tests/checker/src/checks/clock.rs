@@ -148,6 +148,8 @@ fn waits(run: &Run) -> Option<Finding> {
         let waited = op.heard - op.from;
         let words = match timeout {
             None => "a wait without an end timed out".to_owned(),
+            // A draining node answers within a second, so that the client can settle its jobs (docs/COMPAT.md).
+            Some(_) if run.is_during_drain(op) => return None,
             Some(timeout) if waited.saturating_add(early) < timeout.as_ms() * MILLI => {
                 format!(
                     "a wait of {} s timed out after {:.3} s",

@@ -351,8 +351,7 @@ impl Promises {
         match word.0 {
             "INTERNAL_ERROR" | "DRAINING" => {
                 if outcome.is_none() && !unknown {
-                    record.withdrawn.insert(place);
-                    if !pending {
+                    if record.withdrawn.insert(place) && !pending {
                         return Err(format!("WITHDRAWN: #{place} of {session} has begun"));
                     }
                 }
@@ -457,14 +456,21 @@ impl Record {
         if self.withdrawn.contains(&place) {
             return Err(format!("WITHDRAWN: #{place} of {session} took effect"));
         }
-        let missing = (self.next..place).find(|earlier| {
-            let word = script[*earlier];
-            *earlier >= self.heard && (word.is_logged() || word == Word::Poll)
-        });
-        if let Some(missing) = missing {
-            return Err(format!(
-                "ORDER: #{place} of {session} took effect, #{missing} has not"
-            ));
+        for earlier in self.next.max(self.heard)..place {
+            if !script[earlier].is_logged() && script[earlier] != Word::Poll {
+                continue;
+            }
+            // The error of an overdue command can be queued behind a withheld job. The client must then get that error.
+            let is_queued = self
+                .outcomes
+                .get(&self.heard)
+                .is_some_and(|word| word.0 == "RESERVED");
+            if setup.faults.overdue == 0 || !is_queued {
+                return Err(format!(
+                    "ORDER: #{place} of {session} took effect, #{earlier} has not"
+                ));
+            }
+            self.withdrawn.insert(earlier);
         }
         self.next = place + 1;
         Ok(())
