@@ -350,10 +350,8 @@ impl Promises {
         let pending = record.next <= place || record.again.contains(&place);
         match word.0 {
             "INTERNAL_ERROR" | "DRAINING" => {
-                if outcome.is_none() && !unknown {
-                    if record.withdrawn.insert(place) && !pending {
-                        return Err(format!("WITHDRAWN: #{place} of {session} has begun"));
-                    }
+                if outcome.is_none() && !unknown && record.withdrawn.insert(place) && !pending {
+                    return Err(format!("WITHDRAWN: #{place} of {session} has begun"));
                 }
                 return Ok(());
             }
@@ -456,8 +454,13 @@ impl Record {
         if self.withdrawn.contains(&place) {
             return Err(format!("WITHDRAWN: #{place} of {session} took effect"));
         }
-        for earlier in self.next.max(self.heard)..place {
-            if !script[earlier].is_logged() && script[earlier] != Word::Poll {
+        for (earlier, word) in script
+            .iter()
+            .enumerate()
+            .take(place)
+            .skip(self.next.max(self.heard))
+        {
+            if !word.is_logged() && *word != Word::Poll {
                 continue;
             }
             // The error of an overdue command can be queued behind a withheld job. The client must then get that error.
