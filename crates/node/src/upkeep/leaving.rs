@@ -54,7 +54,6 @@ impl Members {
     pub async fn finish_work(&self, limit: Duration) {
         self.0.draining.send_replace(true);
         let while_useful = async {
-            self.give_up_leadership().await;
             // One probe can fail without a reason.
             while self.cluster_stays().await || self.cluster_stays().await {
                 sleep(LOOK_AGAIN).await;
@@ -62,7 +61,7 @@ impl Members {
             info!("not waiting for clients, because the cluster is stopping or has no majority");
         };
         tokio::select! {
-            () = self.shed_clients(limit) => {}
+            _ = join(self.give_up_leadership(), self.shed_clients(limit)) => {}
             () = while_useful => {}
         }
     }
