@@ -1,7 +1,7 @@
 const { execFileSync } = require('node:child_process');
 const { chromium } = require('playwright-core');
 
-/** Where Chromium is: in CHROMIUM, or on the path under one of its names. */
+/** Returns the path of Chromium: $CHROMIUM, or the first known name on the PATH. */
 function installed() {
   if (process.env.CHROMIUM) return process.env.CHROMIUM;
   const names = ['chromium', 'chromium-browser', 'google-chrome'];
@@ -11,7 +11,7 @@ function installed() {
   return path;
 }
 
-/** Starts Chromium, which talks to nobody but the pages that are opened. */
+/** Starts Chromium with its background network traffic disabled. */
 exports.open = () =>
   chromium.launch({
     executablePath: installed(),

@@ -1,4 +1,4 @@
-// The questions of an on-call engineer. Each starts at the overview and may take three clicks; typing is free.
+// Tests of an on-call engineer's tasks. Each starts at the overview and may take three clicks; typing is not counted.
 
 const assert = require('node:assert/strict');
 const { createServer } = require('node:http');
@@ -103,7 +103,7 @@ function onCallStories(tell, nodes, beanstalkd) {
     await ask('PUT', '/queues/a-haystack', { history_s: 3_600 });
     const id = await send('a-haystack', { body: 'needle' });
     await page.clock.install();
-    // The first three pages stand for 100,000 records each, and the third exhausts the time.
+    // The first three pages each report 100,000 examined records, and the third exceeds the search's time limit.
     let pages = 0;
     await page.route('**/v1/queues/a-haystack/search?*', async (route) => {
       const url = new URL(route.request().url());
@@ -168,7 +168,7 @@ function onCallStories(tell, nodes, beanstalkd) {
     const id = await send('a-viewer', { body: 1 });
     await work('a-viewer');
     await page.addInitScript(() => sessionStorage.setItem('trellis-token', 'trl_1_viewer'));
-    // This cluster has no tokens, so the test refuses in its place.
+    // This cluster has no tokens, so the test mocks the 403 responses.
     await page.route('**/v1/**', async (route) => {
       if (route.request().method() === 'GET') return route.fulfill({ response: await route.fetch({ headers: {} }) });
       return route.fulfill({ status: 403, json: { status: 403, code: 'not_allowed', title: 'Permission denied' } });

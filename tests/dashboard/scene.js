@@ -1,10 +1,10 @@
-// Clients with which the stories and the screenshots prepare a cluster.
+// The HTTP and beanstalkd clients that prepare a cluster for the tests and screenshots.
 
 const net = require('node:net');
 
 /**
- * @param {string} url Of a node's API, without `/v1`.
- * @param {string} [worker] The name under which it pulls messages.
+ * @param {string} url The URL of a node's API, without `/v1`.
+ * @param {string} [worker] The worker name for pulls.
  * @returns {(method: string, path: string, json?: unknown) => Promise<any>}
  */
 function api(url, worker) {
@@ -15,7 +15,7 @@ function api(url, worker) {
     for (let left = 20; ; left--) {
       response = await fetch(`${url}/v1${path}`, { method, body, headers });
       said = await response.text();
-      // Nothing was done then: the nodes are choosing a leader, or this machine is busy.
+      // `no_majority` means that the request had no effect, so a retry is safe. It occurs during elections and on a busy machine.
       if (left === 0 || !said.includes('"no_majority"')) break;
       await new Promise((resolve) => setTimeout(resolve, 500));
     }
@@ -25,7 +25,7 @@ function api(url, worker) {
 }
 
 /**
- * Says something to a beanstalkd port, and hears out `replies` lines.
+ * Sends `text` to a beanstalkd port and waits for `replies` lines.
  * @param {string} address
  * @param {string} text
  * @param {number} replies

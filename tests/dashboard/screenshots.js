@@ -1,4 +1,4 @@
-// Starts a cluster, lets something go on in it, and makes the pictures of the documentation.
+// Starts a cluster, runs a workload on it, and takes the screenshots for the documentation.
 //
 //   node screenshots.js TRELLIS FOLDER [BASE_PORT]
 
@@ -9,7 +9,7 @@ const { join } = require('node:path');
 const { open } = require('./browser.js');
 const { startTraffic } = require('./traffic.js');
 
-/** How long the overview collects numbers for its trend lines. */
+/** How long the overview collects samples for its sparklines. */
 const WARM_UP_MS = 60_000;
 
 /** @param {string} url @param {string} folder @param {string} retried The ID of a webhook message with several attempts. */

@@ -1,5 +1,5 @@
-// What people do with the dashboard, in Chromium against three real nodes. `tests/api/dashboard.rs` starts them and says
-// where they are: API (their addresses), BEANSTALKD (one), PIDS.
+// End-to-end tests of the dashboard, in Chromium against three real nodes. `tests/api/dashboard.rs` starts the nodes and sets
+// API (their HTTP addresses), BEANSTALKD (one beanstalkd address) and PIDS.
 
 const assert = require('node:assert/strict');
 const { execFileSync } = require('node:child_process');
@@ -22,7 +22,7 @@ const ask = api(nodes[1]);
 let browser;
 /** @type {Page} */
 let page;
-/** What the page did that it must never do. @type {string[]} */
+/** Script errors, script dialogs and requests to other hosts. Any entry fails the test. @type {string[]} */
 let faults;
 
 before(async () => {
@@ -37,7 +37,7 @@ beforeEach(async () => {
   faults = [];
   page.on('pageerror', (error) => faults.push(String(error.stack)));
   page.on('console', (message) => {
-    // Browsers report each answer that is an error; the page shows it.
+    // Browsers log every HTTP error response. Those are expected, and the page displays them.
     if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) faults.push(message.text());
   });
   page.on('request', (request) => {
@@ -79,7 +79,7 @@ async function send(queue, count, make) {
   }
 }
 
-/** Lets all messages of a queue fail for good. @param {string} queue @param {string} error */
+/** Pulls up to 100 messages and fails them. @param {string} queue @param {string} error */
 async function fail(queue, error) {
   const { messages } = await ask('POST', `/queues/${queue}/pull`, { max: 100 });
   const failed = messages.map((/** @type {any} */ message) => ({ lease_id: message.lease_id, error }));
@@ -94,7 +94,7 @@ tell('whoever opens a new cluster is told what to do first, and it works', async
   await shows('{"to": "ann"}');
 });
 
-// Every kind of character that a name may have.
+// Contains every kind of character that is valid in a tube name.
 const TUBE = 'old/tube+1;2.$_(x)-y';
 
 tell('every node shows the same queues, plain tubes too, and each of their pages', async () => {
@@ -572,7 +572,7 @@ tell('a queue is paused, resumed, and deleted with its messages only under its n
 tell('a long queue is deleted in as many requests as it takes', async () => {
   await ask('PUT', '/queues/long', {});
   await send('long', 2, (i) => ({ body: i }));
-  // As if each request had deleted some of a million.
+  // Simulates a large queue, of which each request deletes only a part.
   /** @type {(string | null)[]} */
   const asked = [];
   let first = '';
@@ -603,7 +603,7 @@ onCallStories(tell, nodes, beanstalkd);
 tell('a token is asked for, kept in its tab, and decides which buttons there are', async () => {
   await ask('PUT', '/queues/guarded', {});
   await send('guarded', 1, () => ({ body: 1 }));
-  // The node asks for none, so something before it does.
+  // The node requires no token, so the test mocks authentication.
   await page.route('**/v1/**', async (route) => {
     const request = route.request();
     const problem = (/** @type {number} */ status, /** @type {string} */ code) =>
@@ -614,7 +614,7 @@ tell('a token is asked for, kept in its tab, and decides which buttons there are
   await see('queues/guarded');
   await page.getByLabel('API token').fill('trl_1_viewer');
   await button('Sign in').click();
-  // To which queue messages may not go says nothing about this one.
+  // A denied move may concern the destination queue, so it must not hide this queue's buttons.
   await link('Messages').click();
   await page.getByLabel(/^Select msg_/).check();
   await button('Move…').click();

@@ -1,14 +1,14 @@
-// Everything the dashboard knows and does goes through `/v1`, on the node that served the page.
+// The client for the `/v1` API of the node that served the page.
 
 import { exact } from './json.js';
 import { signal } from './vendor/signals.js';
 
-/** How long an answer may take. Deleting many messages goes on for 10 s in one request. */
-const PATIENCE_MS = 30_000;
+/** Exceeds the 10 s that one bulk delete request can take. */
+const TIMEOUT_MS = 30_000;
 
 const TOKEN = 'trellis-token';
 
-/** The tab's own store; a browser may forbid it. */
+/** The browser may deny access to session storage. */
 function store() {
   try {
     return window.sessionStorage;
@@ -17,26 +17,26 @@ function store() {
   }
 }
 
-/** The API token. Only this tab has it, for as long as it is open. */
+/** The API token, kept until the tab closes. */
 export const token = signal(store()?.getItem(TOKEN) ?? '');
 
-/** Whether the node wants another token. */
-export const tokenWanted = signal(false);
+/** Set by a 401 response. */
+export const needsToken = signal(false);
 
-/** Since when this node has not answered; 0 if it does. */
-export const silentSince = signal(0);
+/** When the node stopped responding; 0 while it responds. */
+export const downSince = signal(0);
 
-/** What the token turned out not to allow, as `rightFor` names it. */
+/** The denied permissions, as `permissionFor` formats them. */
 const forbidden = signal(/** @type {ReadonlySet<string>} */ (new Set()));
 
 /**
- * Whether a button for it is of use, as far as is known.
+ * True unless the node has denied this permission.
  * @param {'read' | 'produce' | 'admin'} right
  * @param {string} queue
  */
 export const may = (right, queue) => !forbidden.value.has(`${right} ${encodeURIComponent(queue)}`);
 
-/** By how much the node's clock is ahead of this one's. */
+/** The node's clock minus the browser's. */
 let aheadMs = 0;
 
 export const now = () => Date.now() + aheadMs;
@@ -44,24 +44,24 @@ export const now = () => Date.now() + aheadMs;
 /** @param {string} text */
 export function setToken(text) {
   token.value = text;
-  tokenWanted.value = false;
+  needsToken.value = false;
   forbidden.value = new Set();
   if (text) store()?.setItem(TOKEN, text);
   else store()?.removeItem(TOKEN);
 }
 
-/** Why something was not done: what the node said, or that it said nothing. */
+/** An API error, or a request that got no response. */
 export class Problem extends Error {
-  /** @param {{status?: number, code: string, title: string, detail?: string, field?: string, selection?: string}} said */
-  constructor(said) {
-    super(said.title);
-    this.status = said.status ?? 0;
-    this.code = said.code;
-    this.title = said.title;
-    this.detail = said.detail ?? '';
-    this.field = said.field ?? '';
-    /** What is left to be done, if it was done in part. */
-    this.selection = said.selection ?? '';
+  /** @param {{status?: number, code: string, title: string, detail?: string, field?: string, selection?: string}} data */
+  constructor(data) {
+    super(data.title);
+    this.status = data.status ?? 0;
+    this.code = data.code;
+    this.title = data.title;
+    this.detail = data.detail ?? '';
+    this.field = data.field ?? '';
+    /** The remaining messages after a partial success. */
+    this.selection = data.selection ?? '';
   }
 }
 
@@ -73,7 +73,7 @@ export function problemOf(error) {
 }
 
 /**
- * An address of the API; what is put in with `${}` is a part of it, whatever it has in it.
+ * Builds an API path, URL-encoding each interpolated value.
  * @param {TemplateStringsArray} texts
  * @param {...string} parts
  */
@@ -89,12 +89,11 @@ export function at(texts, ...parts) {
 }
 
 /**
- * Which right is missing if a request is refused, and in which queue; `*` if it has to do with all. Nothing if that may be
- * another queue, to which messages would go.
+ * The permission and queue (`*` for all) that a 403 denies. Undefined if the denial may concern a destination queue.
  * @param {string} method
  * @param {string} path
  */
-function rightFor(method, path) {
+function permissionFor(method, path) {
   if (method === 'PATCH' || path.endsWith('/actions') || path.endsWith('/preview')) return undefined;
   const right = method === 'GET' ? 'read' : path.endsWith('/messages') ? 'produce' : 'admin';
   const [, group, queue] = path.split(/[/?]/);
@@ -102,60 +101,60 @@ function rightFor(method, path) {
 }
 
 /**
- * @typedef {object} Asked
- * @property {unknown} [json] What is sent.
- * @property {string} [text] The same, written already.
+ * @typedef {object} Options
+ * @property {unknown} [json] The request body.
+ * @property {string} [text] A serialized request body.
  * @property {Record<string, string>} [headers]
  * @property {AbortSignal} [signal]
- * @property {number} [bodies] How deep in the answer messages are, if it has any.
- * @property {number} [patience] Milliseconds. Who sets them asks for something that a sound node answers at once.
+ * @property {number} [bodies] The JSON depth of messages in the response.
+ * @property {number} [patience] A timeout in ms, after which the node counts as down.
  */
 
 /**
  * @param {string} method
- * @param {string} path Behind `/v1`.
- * @param {Asked} [asked]
+ * @param {string} path Relative to `/v1`.
+ * @param {Options} [options]
  * @returns {Promise<any>}
  */
-export async function ask(method, path, { json, text, headers = {}, signal: stop, bodies = 0, patience } = {}) {
+export async function request(method, path, { json, text, headers = {}, signal: stop, bodies = 0, patience } = {}) {
   const body = text ?? (json === undefined ? undefined : JSON.stringify(json));
   if (body !== undefined) headers = { ...headers, 'content-type': 'application/json' };
   if (token.value) headers = { ...headers, authorization: `Bearer ${token.value}` };
-  const late = AbortSignal.timeout(patience ?? PATIENCE_MS);
-  const either = stop ? AbortSignal.any([stop, late]) : late;
-  let response, said;
+  const timeout = AbortSignal.timeout(patience ?? TIMEOUT_MS);
+  const either = stop ? AbortSignal.any([stop, timeout]) : timeout;
+  let response, data;
   try {
-    // Relative to the page, so that it also works behind another server's path.
+    // A relative URL also works under a proxy's path prefix.
     response = await fetch(`v1${path}`, { method, body, headers, signal: either, cache: 'no-store' });
-    said = await response.text();
+    data = await response.text();
   } catch {
-    if (!stop?.aborted && (!late.aborted || patience)) silentSince.value ||= Date.now();
+    if (!stop?.aborted && (!timeout.aborted || patience)) downSince.value ||= Date.now();
     throw unanswered(method);
   }
-  const isOurs = response.headers.get('content-type')?.includes('json') || response.status === 204;
-  if (!isOurs) {
-    // Something in between answers for a node that is gone.
-    silentSince.value ||= Date.now();
+  const isApi = response.headers.get('content-type')?.includes('json') || response.status === 204;
+  if (!isApi) {
+    // A proxy responded in place of an unreachable node.
+    downSince.value ||= Date.now();
     throw unanswered(method);
   }
-  silentSince.value = 0;
+  downSince.value = 0;
   const date = Date.parse(response.headers.get('date') ?? '');
-  // The header has whole seconds.
+  // The header has only one-second resolution.
   aheadMs = Math.abs(date - Date.now()) > 2_000 ? date - Date.now() : 0;
-  if (response.ok) return said ? JSON.parse(exact(said, bodies)) : null;
-  const problem = new Problem(JSON.parse(said));
-  if (problem.status === 401) tokenWanted.value = true;
-  const right = rightFor(method, path);
+  if (response.ok) return data ? JSON.parse(exact(data, bodies)) : null;
+  const problem = new Problem(JSON.parse(data));
+  if (problem.status === 401) needsToken.value = true;
+  const right = permissionFor(method, path);
   if (problem.status === 403 && token.value && right) forbidden.value = new Set([...forbidden.value, right]);
   throw problem;
 }
 
 /**
- * What only those see who may see all queues. Others are refused once, and not every few seconds.
+ * A GET that needs read permission on all queues. It is not repeated after a 403.
  * @param {string} path
- * @param {Asked} asked
+ * @param {Options} options
  */
-export const askOfAll = async (path, asked) => (may('read', '*') ? ask('GET', path, asked) : undefined);
+export const getGlobal = async (path, options) => (may('read', '*') ? request('GET', path, options) : undefined);
 
 /** @param {string} method */
 function unanswered(method) {
@@ -164,8 +163,7 @@ function unanswered(method) {
   return new Problem({ code: 'unanswered', title: 'This node is not responding', detail });
 }
 
-/** Names a request, so that it takes effect once however often it is repeated. */
 export function idempotencyKey() {
-  // `randomUUID` is missing on pages without https.
+  // `randomUUID` requires HTTPS.
   return Array.from(crypto.getRandomValues(new Uint32Array(4)), (word) => word.toString(36)).join('-');
 }

@@ -1,9 +1,9 @@
-// The frame around every page: where one can go, which node answers, and what is wrong with it.
+// The application shell: navigation, sign-in and node status banners.
 
-import { ask, askOfAll, problemOf, setToken, silentSince, token, tokenWanted } from './api.js';
+import { request, getGlobal, problemOf, setToken, downSince, token, needsToken } from './api.js';
 import { live, useLive } from './live.js';
-import { Act, Fault, Field, said, say } from './parts.js';
-import { ClusterPage, elsewhere } from './pages/cluster.js';
+import { Act, Fault, Field, notice, notify } from './parts.js';
+import { ClusterPage, otherNodes } from './pages/cluster.js';
 import { QueuesPage } from './pages/queues.js';
 import { route, to } from './route.js';
 import { span } from './text.js';
@@ -11,43 +11,43 @@ import { html, render, signal, useEffect, useState } from './ui.js';
 
 /** @typedef {import('./types.js').Cluster} Cluster */
 
-/** What the navigation calls each page. @type {Record<string, string>} */
+/** The navigation labels. @type {Record<string, string>} */
 const NAMES = { queues: 'Queues', busy: 'In flight', schedules: 'Schedules', cluster: 'Cluster' };
 
-/** Pages that come after the first look, also unasked: a node that goes down later takes none of them along. */
-const later = signal(/** @type {Record<string, any>} */ ({}));
-const lost = signal(/** @type {import('./api.js').Problem | undefined} */ (undefined));
+/** Prefetched after the first render, so that they still open if the node goes down. */
+const lazyPages = signal(/** @type {Record<string, any>} */ ({}));
+const loadError = signal(/** @type {import('./api.js').Problem | undefined} */ (undefined));
 
 let isLoading = false;
 
-async function loadLater() {
+async function loadPages() {
   if (isLoading) return;
   isLoading = true;
   const pages = [import('./pages/queue.js'), import('./pages/busy.js'), import('./pages/schedules.js'), import('./pages/new_queue.js'), import('./pages/message.js')];
   try {
-    later.value = Object.assign({}, ...(await Promise.all(pages)));
+    lazyPages.value = Object.assign({}, ...(await Promise.all(pages)));
   } catch (error) {
-    lost.value = problemOf(error);
+    loadError.value = problemOf(error);
   }
 }
 
-/** One of those. @param {{its: string, title: string}} props What else there is goes on to it. */
-function Later({ its, title, ...props }) {
-  const Its = later.value[its];
-  useEffect(() => void loadLater(), []);
-  if (Its) return html`<${Its} ...${props} />`;
-  return html`<h1>${title}</h1><${Fault} problem=${lost.value} again=${() => location.reload()} />`;
+/** Renders the lazy page `its` with the other props. @param {{its: string, title: string}} props */
+function Lazy({ its, title, ...props }) {
+  const Loaded = lazyPages.value[its];
+  useEffect(() => void loadPages(), []);
+  if (Loaded) return html`<${Loaded} ...${props} />`;
+  return html`<h1>${title}</h1><${Fault} problem=${loadError.value} again=${() => location.reload()} />`;
 }
 
 /** @param {{cluster?: Cluster}} props */
 function Page({ cluster }) {
   const [page, ...rest] = route.value.path;
   const [name] = rest;
-  if (page === undefined || (page === 'queues' && name === undefined)) return html`<${QueuesPage} NewQueue=${later.value.NewQueue} />`;
-  if (page === 'queues') return html`<${Later} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
-  if (page === 'messages' && name) return html`<${Later} key=${name} its="MessageByIdPage" title="Message" id=${name} cluster=${cluster} />`;
-  if (page === 'busy') return html`<${Later} its="BusyPage" title="In flight" cluster=${cluster} />`;
-  if (page === 'schedules') return html`<${Later} its="SchedulesPage" title="Schedules" />`;
+  if (page === undefined || (page === 'queues' && name === undefined)) return html`<${QueuesPage} NewQueue=${lazyPages.value.NewQueue} />`;
+  if (page === 'queues') return html`<${Lazy} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
+  if (page === 'messages' && name) return html`<${Lazy} key=${name} its="MessageByIdPage" title="Message" id=${name} cluster=${cluster} />`;
+  if (page === 'busy') return html`<${Lazy} its="BusyPage" title="In flight" cluster=${cluster} />`;
+  if (page === 'schedules') return html`<${Lazy} its="SchedulesPage" title="Schedules" />`;
   if (page === 'cluster') return html`<${ClusterPage} cluster=${cluster} />`;
   return html`<h1>Page not found</h1><p><a href=${to(['queues'])}>All queues</a></p>`;
 }
@@ -72,17 +72,17 @@ function TokenPage() {
 
 /** @param {{cluster?: Cluster}} props */
 function Others({ cluster }) {
-  const others = cluster ? elsewhere(cluster) : [];
+  const others = cluster ? otherNodes(cluster) : [];
   if (others.length === 0) return null;
   const links = others.map(({ name, href }) => html` <a href=${href}>${name}</a>`);
   return html`<span class="others">Switch to another node:${links}</span>`;
 }
 
 /** @param {{cluster?: Cluster, problem?: import('./api.js').Problem}} props */
-function Trouble({ cluster, problem }) {
-  // Seconds pass, though no answer comes.
+function Banner({ cluster, problem }) {
+  // Rerender every second to update the outage duration.
   const [, tick] = useState(0);
-  const since = silentSince.value;
+  const since = downSince.value;
   useEffect(() => {
     if (!since) return undefined;
     const timer = setInterval(() => tick((n) => n + 1), 1_000);
@@ -109,20 +109,20 @@ function Trouble({ cluster, problem }) {
   return null;
 }
 
-/** That webhooks and schedules stand still, and the way to let them go on. */
+/** A banner shown while webhooks and schedules are paused. */
 function Outgoing() {
   const { data, again } = useLive(
-    (stop) => /** @type {Promise<import('./types.js').Outgoing | undefined>} */ (askOfAll('/outgoing', { signal: stop })),
+    (stop) => /** @type {Promise<import('./types.js').Outgoing | undefined>} */ (getGlobal('/outgoing', { signal: stop })),
     'outgoing',
     { every: 15_000 },
   );
   if (!data || data.state === 'on') return null;
   const resume = async () => {
     try {
-      await ask('POST', '/outgoing/resume');
-      say('Resumed webhooks and schedules');
+      await request('POST', '/outgoing/resume');
+      notify('Resumed webhooks and schedules');
     } catch (error) {
-      say(`${problemOf(error).title}. ${problemOf(error).detail}`);
+      notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
     }
     again();
   };
@@ -135,7 +135,7 @@ function Outgoing() {
 
 function App() {
   const { data, problem } = useLive(
-    (stop) => /** @type {Promise<Cluster | undefined>} */ (askOfAll('/cluster', { signal: stop, patience: 5_000 })),
+    (stop) => /** @type {Promise<Cluster | undefined>} */ (getGlobal('/cluster', { signal: stop, patience: 5_000 })),
     'cluster',
     { every: 3_000 },
   );
@@ -143,7 +143,7 @@ function App() {
   const at = path[0] ?? 'queues';
   useEffect(() => {
     document.title = [...path.slice(1).reverse(), NAMES[at] ?? 'Queues', 'Trellis'].join(' · ');
-    // What had the focus may be gone with the last page.
+    // Navigation may have removed the focused element.
     if (document.activeElement === document.body) document.getElementById('main')?.focus();
   }, [path.join('/')]);
   const link = (/** @type {string} */ page, /** @type {string} */ text) =>
@@ -158,17 +158,17 @@ function App() {
         title=${live.value ? 'Refreshing every 2 s' : 'Automatic refresh is off'}
         onClick=${() => (live.value = !live.value)}>${live.value ? 'Live' : 'Paused'}</button>
     </header>
-    <${Trouble} cluster=${data} problem=${problem} />
+    <${Banner} cluster=${data} problem=${problem} />
     <${Outgoing} />
-    <main id="main" tabindex="-1">${tokenWanted.value ? html`<${TokenPage} />` : html`<${Page} cluster=${data} />`}</main>
-    <div class="said" role="status">${said.value}</div>`;
+    <main id="main" tabindex="-1">${needsToken.value ? html`<${TokenPage} />` : html`<${Page} cluster=${data} />`}</main>
+    <div class="said" role="status">${notice.value}</div>`;
 }
 
-/** The # of the address is taken. */
+/** Moves the focus directly, because the router owns the URL fragment. */
 function skip(/** @type {Event} */ event) {
   event.preventDefault();
   document.getElementById('main')?.focus();
 }
 
 render(html`<${App} />`, document.body);
-setTimeout(loadLater, 500);
+setTimeout(loadPages, 500);

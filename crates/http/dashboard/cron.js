@@ -1,10 +1,10 @@
-// A cron expression as people would say it. What would take too many words is not said.
+// Describes cron expressions in English, if a short description exists.
 
 const DAYS = ['Sunday', 'Monday', 'Tuesday', 'Wednesday', 'Thursday', 'Friday', 'Saturday'];
 const MONTHS = ['January', 'February', 'March', 'April', 'May', 'June', 'July', 'August', 'September', 'October', 'November', 'December'];
 
 /** @type {Record<string, string>} */
-const NICKNAMES = {
+const ALIASES = {
   '@hourly': '0 * * * *',
   '@daily': '0 0 * * *',
   '@midnight': '0 0 * * *',
@@ -14,15 +14,15 @@ const NICKNAMES = {
   '@annually': '0 0 1 1 *',
 };
 
-/** Longer lists are easier to read as they were written. */
+/** A longer list is easier to read as a cron expression. */
 const LIST_MAX = 6;
 
 /**
- * The numbers that a field allows, ascending; undefined if it has more in it than numbers and short names.
+ * Expands a field to its values, in ascending order. Returns undefined for invalid or unsupported syntax.
  * @param {string} field
  * @param {number} least
  * @param {number} most
- * @param {string[]} [names] The first stands for `least`.
+ * @param {string[]} [names] The names of the values, starting at `least`.
  */
 function numbers(field, least, most, names = []) {
   const short = names.map((name) => name.slice(0, 3).toUpperCase());
@@ -45,15 +45,15 @@ function numbers(field, least, most, names = []) {
 /** @param {string[]} words */
 const listed = (words) => (words.length < 2 ? words.join('') : `${words.slice(0, -1).join(', ')} and ${words.at(-1)}`);
 
-const two = (/** @type {number} */ n) => String(n).padStart(2, '0');
+const pad = (/** @type {number} */ n) => String(n).padStart(2, '0');
 
 const ordinal = (/** @type {number} */ n) => `${n}${n % 100 > 10 && n % 100 < 14 ? 'th' : (['th', 'st', 'nd', 'rd'][n % 10] ?? 'th')}`;
 
 /** @param {number[]} all */
-const isRow = (all) => all.every((n, i) => n === all[0] + i);
+const isConsecutive = (all) => all.every((n, i) => n === all[0] + i);
 
 /**
- * So many apart, all the way round; 0 if they are not.
+ * Returns the interval if the values divide the cycle evenly starting at 0, and otherwise 0.
  * @param {number[]} all
  * @param {number} round
  */
@@ -63,11 +63,11 @@ function stride(all, round) {
 }
 
 /**
- * Names of days or months: a row of three or more by its ends.
+ * Lists days or months by name. Three or more consecutive values become a range.
  * @param {number[]} all
  * @param {(n: number) => string} name
  */
-const named = (all, name) => (all.length > 2 && isRow(all) ? `${name(all[0])} to ${name(all[all.length - 1])}` : listed(all.map(name)));
+const named = (all, name) => (all.length > 2 && isConsecutive(all) ? `${name(all[0])} to ${name(all[all.length - 1])}` : listed(all.map(name)));
 
 /**
  * @param {number[]} minutes
@@ -75,26 +75,26 @@ const named = (all, name) => (all.length > 2 && isRow(all) ? `${name(all[0])} to
  */
 function timeOf(minutes, hours) {
   const last = hours[hours.length - 1];
-  const between = hours.length === 24 ? '' : hours.length === 1 || isRow(hours) ? ` from ${two(hours[0])}:00 to ${two(last)}:59` : undefined;
+  const between = hours.length === 24 ? '' : hours.length === 1 || isConsecutive(hours) ? ` from ${pad(hours[0])}:00 to ${pad(last)}:59` : undefined;
   const every = stride(minutes, 60);
   if (every && every < 60) return between === undefined ? undefined : `every ${every === 1 ? 'minute' : `${every} minutes`}${between}`;
   if (minutes.length * hours.length <= LIST_MAX) {
-    return `at ${listed(hours.flatMap((hour) => minutes.map((minute) => `${two(hour)}:${two(minute)}`)))}`;
+    return `at ${listed(hours.flatMap((hour) => minutes.map((minute) => `${pad(hour)}:${pad(minute)}`)))}`;
   }
   if (minutes.length > LIST_MAX) return undefined;
-  const past = minutes.length === 1 && minutes[0] === 0 ? '' : ` at ${listed(minutes.map((minute) => `:${two(minute)}`))}`;
+  const past = minutes.length === 1 && minutes[0] === 0 ? '' : ` at ${listed(minutes.map((minute) => `:${pad(minute)}`))}`;
   if (hours.length === 24) return `every hour${past}`;
   if (stride(hours, 24)) return `every ${stride(hours, 24)} hours${past}`;
-  if (isRow(hours) && minutes.length === 1) return `every hour from ${two(hours[0])}:${two(minutes[0])} to ${two(last)}:${two(minutes[0])}`;
+  if (isConsecutive(hours) && minutes.length === 1) return `every hour from ${pad(hours[0])}:${pad(minutes[0])} to ${pad(last)}:${pad(minutes[0])}`;
   return undefined;
 }
 
 /**
- * `Monday to Friday at 09:30`; undefined if only the expression itself says it.
+ * Returns a description such as `Monday to Friday at 09:30`, or undefined if there is no short one.
  * @param {string} expression
  */
 export function inWords(expression) {
-  const cron = NICKNAMES[expression.trim().toLowerCase()] ?? expression.trim();
+  const cron = ALIASES[expression.trim().toLowerCase()] ?? expression.trim();
   const [minute, hour, day, month, weekday, ...more] = cron.split(/\s+/);
   if (weekday === undefined || more.length > 0) return undefined;
   const minutes = numbers(minute, 0, 59);
@@ -103,20 +103,20 @@ export function inWords(expression) {
   const months = numbers(month, 1, 12, MONTHS);
   const weekdays = numbers(weekday, 0, 7, DAYS);
   if (!minutes || !hours || !days || !months || !weekdays) return undefined;
-  // Both 0 and 7 are Sunday, which ends the week here.
+  // Both 0 and 7 mean Sunday, which is sorted last.
   const week = [...new Set(weekdays.map((n) => n || 7))].sort((a, b) => a - b);
   const time = timeOf(minutes, hours);
   if (!time) return undefined;
   const [anyDay, anyWeekday, anyMonth] = [days.length === 31, week.length === 7, months.length === 12];
-  if (days.length > LIST_MAX && !anyDay && !isRow(days)) return undefined;
-  // If both kinds of days are restricted either of them counts; whether `1-31` is a restriction is a fine point.
+  if (days.length > LIST_MAX && !anyDay && !isConsecutive(days)) return undefined;
+  // If both day fields are restricted, cron runs when either matches. Skip the cases that are hard to describe, such as `1-31`.
   if (!anyDay && !anyWeekday && !anyMonth) return undefined;
   if (anyDay !== anyWeekday && (anyDay ? day : weekday) !== '*') return undefined;
   const year = anyMonth ? '' : named(months, (n) => MONTHS[n - 1]);
   const dates = [];
   if (!anyDay) dates.push(`on the ${named(days, ordinal)} of ${year || 'each month'}`);
-  if (!anyWeekday) dates.push(`${week.length > 2 && isRow(week) ? '' : 'on '}${named(week, (n) => DAYS[n % 7])}${year && ` in ${year}`}`);
+  if (!anyWeekday) dates.push(`${week.length > 2 && isConsecutive(week) ? '' : 'on '}${named(week, (n) => DAYS[n % 7])}${year && ` in ${year}`}`);
   if (anyDay && anyWeekday) dates.push(`${time.startsWith('at') ? 'every day' : ''}${year && ` in ${year}`}`.trim());
-  const said = `${dates.join(' and also ')} ${time}`.trim();
-  return said[0].toUpperCase() + said.slice(1);
+  const description = `${dates.join(' and also ')} ${time}`.trim();
+  return description[0].toUpperCase() + description.slice(1);
 }

@@ -1,11 +1,11 @@
-// JSON as the text that it is: a number beyond 2^53 would not survive `JSON.parse`.
+// Handles JSON as text, because `JSON.parse` rounds integers above 2^53.
 
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{}:,]|[^\s[\]{}:,"]+/g;
 
 /**
- * Makes each `body` in an answer a text that has its JSON. Other members of messages are small numbers and texts.
+ * Replaces each message `body` with a string of its JSON. The other fields are safe to parse.
  * @param {string} json
- * @param {number} depth How many brackets are open around a message's members; 0 if there are no messages.
+ * @param {number} depth The nesting depth of a message's fields; 0 if there are no messages.
  */
 export function exact(json, depth) {
   if (depth === 0) return json;
@@ -32,12 +32,12 @@ export function exact(json, depth) {
 const opens = (token) => (token === '{' || token === '[' ? 1 : token === '}' || token === ']' ? -1 : 0);
 
 /**
- * A value and how it was written. `members` are those of an object, with their names, or of an array.
+ * A value's source text. Objects and arrays also have `members`.
  * @typedef {{text: string, members?: {name?: string, value: Value}[]}} Value
  */
 
 /**
- * Reads JSON that is known to be sound.
+ * Parses JSON, which must be valid.
  * @param {string} json
  * @returns {Value}
  */
@@ -65,7 +65,6 @@ export function read(json) {
 }
 
 /**
- * The same JSON on many lines, for editing.
  * @param {string} json
  */
 export function spread(json) {

@@ -1,26 +1,26 @@
-// Numbers that stay fresh. A question is asked again after its answer, so that slow answers never pile up.
+// Polling. Each request waits for the previous response, so slow requests never pile up.
 
 import { problemOf, token } from './api.js';
 import { signal, useEffect, useRef, useState } from './ui.js';
 
-/** Whether numbers are asked for again by themselves. */
+/** Whether automatic refresh is on. */
 export const live = signal(true);
 
 /**
  * @template T
- * @typedef {object} Fresh
- * @property {T} [data] The last answer.
- * @property {import('./api.js').Problem} [problem] Why there is no newer one.
- * @property {() => void} again Asks at once.
+ * @typedef {object} Polled
+ * @property {T} [data] The last successful result.
+ * @property {import('./api.js').Problem} [problem] The last request's error.
+ * @property {() => void} again Refreshes now.
  */
 
 /**
- * Asks again and again for as long as the page shows it.
+ * Polls `load` while the component is mounted.
  * @template T
  * @param {(stop: AbortSignal) => Promise<T>} load
- * @param {string} about What is asked for; when this changes, the old answer is gone.
- * @param {{every?: number, hold?: boolean}} [rhythm] Milliseconds; `hold` while it must not change.
- * @returns {Fresh<T>}
+ * @param {string} about Identifies the resource. A change discards the old result.
+ * @param {{every?: number, hold?: boolean}} [options] The interval in ms; `hold` suspends polling.
+ * @returns {Polled<T>}
  */
 export function useLive(load, about, { every = 2_000, hold = false } = {}) {
   const [state, setState] = useState(
@@ -37,12 +37,12 @@ export function useLive(load, about, { every = 2_000, hold = false } = {}) {
       isWanted = true;
       resume();
     };
-    const rest = () =>
+    const sleep = () =>
       new Promise((resolve) => {
-        const look = () => {
+        const check = () => {
           if (isWanted || (live.value && !document.hidden && !newest.current.hold)) resume();
         };
-        const timer = setInterval(look, every);
+        const timer = setInterval(check, every);
         resume = () => {
           clearInterval(timer);
           resolve(undefined);
@@ -59,7 +59,7 @@ export function useLive(load, about, { every = 2_000, hold = false } = {}) {
           const problem = problemOf(error);
           if (!stop.signal.aborted) setState((old) => ({ about, data: old.about === about ? old.data : undefined, problem }));
         }
-        await rest();
+        await sleep();
       }
     };
     void run();

@@ -1,33 +1,33 @@
-// What several pages are made of.
+// Shared components.
 
 import { may, now } from './api.js';
 import { route } from './route.js';
 import { DASH, span } from './text.js';
 import { html, signal, useEffect, useId, useRef } from './ui.js';
 
-/** @typedef {any} Content Anything that can stand on a page. */
+/** @typedef {any} Content Anything that Preact can render. */
 
-/** What was done last, for those who see it and those who hear it. */
-export const said = signal('');
+/** The status notice, which screen readers also announce. */
+export const notice = signal('');
 
-let silence = 0;
+let timer = 0;
 
 /** @param {string} text */
-export function say(text) {
-  said.value = text;
-  clearTimeout(silence);
-  silence = window.setTimeout(() => {
-    said.value = '';
+export function notify(text) {
+  notice.value = text;
+  clearTimeout(timer);
+  timer = window.setTimeout(() => {
+    notice.value = '';
   }, 8_000);
 }
 
 const exact = new Intl.DateTimeFormat('en-GB', { dateStyle: 'medium', timeStyle: 'long' });
 
-/** By this browser's clock. @param {string | number | Date} at */
-export const exactly = (at) => exact.format(new Date(at));
+/** Formats in the browser's time zone. @param {string | number | Date} at */
+export const dateTime = (at) => exact.format(new Date(at));
 
 /**
- * How long ago, and the exact time on hover.
+ * A relative time, with the exact time on hover.
  * @param {{at?: string | number}} props
  */
 export function Moment({ at }) {
@@ -35,11 +35,11 @@ export function Moment({ at }) {
   const moment = new Date(at);
   const seconds = (now() - moment.getTime()) / 1_000;
   const text = seconds < -0.5 ? `in ${span(-seconds, 1)}` : seconds < 1 ? 'just now' : `${span(seconds, 1)} ago`;
-  return html`<time datetime=${moment.toISOString()} title=${exactly(moment)}>${text}</time>`;
+  return html`<time datetime=${moment.toISOString()} title=${dateTime(moment)}>${text}</time>`;
 }
 
 /**
- * A number with its name.
+ * A labeled number.
  * @param {{label: string, value: string, href?: string, hint?: string, tone?: string}} props
  */
 export function Tile({ label, value, href, hint, tone = '' }) {
@@ -56,7 +56,7 @@ export function Fault({ problem, again }) {
   </div>`;
 }
 
-/** That some of what there is can't be shown. @param {{groups?: number[]}} props */
+/** Warns about unreachable groups. @param {{groups?: number[]}} props */
 export function Missing({ groups = [] }) {
   if (groups.length === 0) return null;
   const who = groups.length === 1 ? `Group ${groups[0]} is` : `Groups ${groups.join(', ')} are`;
@@ -64,8 +64,7 @@ export function Missing({ groups = [] }) {
 }
 
 /**
- * A button for what changes something. It is gone if the token does not allow that, in the queue that the page is about
- * if no other is named.
+ * A button that is hidden once the node has denied `needs` on `queue`.
  * @param {{does: () => void, needs?: 'produce' | 'admin', queue?: string, kind?: string, disabled?: boolean, hint?: string, children?: Content}} props
  */
 export function Act({ does, needs = 'admin', queue = route.value.path[1] ?? '', kind = '', disabled = false, hint, children }) {
@@ -74,7 +73,7 @@ export function Act({ does, needs = 'admin', queue = route.value.path[1] ?? '', 
 }
 
 /**
- * Stands above the page until it is closed, which gives the focus back.
+ * A modal dialog. Closing it restores the focus.
  * @param {{title: string, close: () => void, busy?: boolean, children?: Content}} props
  */
 export function Dialog({ title, close, busy = false, children }) {
@@ -107,7 +106,7 @@ async function copy(text) {
   try {
     await navigator.clipboard.writeText(text);
   } catch {
-    // Pages without https have no clipboard.
+    // The Clipboard API requires HTTPS.
     const area = document.createElement('textarea');
     area.value = text;
     (document.querySelector('dialog[open]') ?? document.body).append(area);
@@ -115,7 +114,7 @@ async function copy(text) {
     document.execCommand('copy');
     area.remove();
   }
-  say('Copied');
+  notify('Copied');
 }
 
 /** @param {{text: string, what?: string}} props */
@@ -129,7 +128,7 @@ export function Command({ text }) {
 }
 
 /**
- * A line through some numbers.
+ * A sparkline.
  * @param {{values: number[], label: string}} props
  */
 export function Trend({ values, label }) {

@@ -1,4 +1,4 @@
-// Where one is stands behind the # of the address, so "back", links and bookmarks work, whatever path the page has.
+// The route is in the URL fragment, so history, links and bookmarks work under any path prefix.
 
 import { signal } from './ui.js';
 
@@ -26,17 +26,17 @@ addEventListener('hashchange', () => {
 });
 
 /**
- * The address of a page.
+ * Builds the URL of a page.
  * @param {string[]} path
- * @param {URLSearchParams | Record<string, string>} [query] What is empty is left out.
+ * @param {URLSearchParams | Record<string, string>} [query] Empty values are omitted.
  */
 export function to(path, query = {}) {
   const pairs = query instanceof URLSearchParams ? [...query] : Object.entries(query);
-  const asked = new URLSearchParams(pairs.filter(([, value]) => value !== '')).toString();
-  return `#/${path.map(encodeURIComponent).join('/')}${asked ? `?${asked}` : ''}`;
+  const search = new URLSearchParams(pairs.filter(([, value]) => value !== '')).toString();
+  return `#/${path.map(encodeURIComponent).join('/')}${search ? `?${search}` : ''}`;
 }
 
-/** @param {string} address As `to` makes it. */
+/** @param {string} address A result of `to`. */
 export function go(address) {
   location.hash = address;
 }

@@ -1,15 +1,15 @@
-// Long lists, shown a part at a time.
+// Incremental rendering of long lists.
 
 import { html, useState } from './ui.js';
 
 /**
- * A list that shows more when asked, so that long ones don't hold up the page.
+ * Returns the visible items and a button that shows `step` more, so that a long list does not block the page.
  * @template T
  * @param {T[]} all
  * @param {number} step
  * @returns {[T[], import('./parts.js').Content]}
  */
-export function useSome(all, step) {
+export function useShowMore(all, step) {
   const [most, setMost] = useState(step);
   const left = all.length - most;
   const more =

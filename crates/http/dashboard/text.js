@@ -1,4 +1,4 @@
-// Numbers, times and sizes as people read them. What is not known is a dash, never a zero.
+// Formats numbers, times and sizes. An unknown value is a dash, never a zero.
 
 export const DASH = '–';
 
@@ -16,7 +16,7 @@ export const rate = (n) => (typeof n === 'number' ? rates.format(n) : DASH);
  * @param {number} n
  * @param {string} thing
  */
-export const several = (n, thing) => `${count(n)} ${thing}${n === 1 ? '' : 's'}`;
+export const plural = (n, thing) => `${count(n)} ${thing}${n === 1 ? '' : 's'}`;
 
 const UNITS = /** @type {const} */ ([
   [86_400, 'd'],
@@ -26,7 +26,7 @@ const UNITS = /** @type {const} */ ([
 ]);
 
 /**
- * In its largest units: `2 h 5 min`.
+ * Formats with the largest units: `2 h 5 min`.
  * @param {number | null | undefined} seconds
  * @param {number} [units]
  */
@@ -61,7 +61,7 @@ export function bytes(n) {
   return `${rates.format(size)} TB`;
 }
 
-/** How a pause that nobody has ended yet is told by beanstalkd. */
+/** A longer pause is shown as indefinite. */
 const ENDLESS_S = 10 * 365 * 86_400;
 
 /** @param {number} seconds */

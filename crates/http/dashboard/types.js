@@ -1,9 +1,9 @@
-// What `/v1` answers; `v1/openapi.json` explains the members.
+// The response types of `/v1`. `v1/openapi.json` documents their fields.
 
 /**
  * @typedef {object} Summary
  * @property {string} name
- * @property {boolean} managed Whether it has settings; if not it is a plain tube.
+ * @property {boolean} managed False for a plain tube, which has no settings.
  * @property {number} ready
  * @property {number} delayed
  * @property {number} in_flight
@@ -54,10 +54,10 @@
 /**
  * @typedef {object} Message
  * @property {string} id
- * @property {string} [queue] In a list of several queues.
+ * @property {string} [queue] Present in lists that span queues.
  * @property {State} [state] Omitted for a finished message.
- * @property {string} [body] Its JSON, as it was sent.
- * @property {string} [body_base64] If it is no JSON.
+ * @property {string} [body] The JSON text, exactly as it was sent.
+ * @property {string} [body_base64] Present if the body is not JSON.
  * @property {number} body_bytes
  * @property {number} attempt
  * @property {number} failures
@@ -133,7 +133,7 @@
  * @property {string} [zone]
  * @property {string} [at]
  * @property {string} queue
- * @property {string} body Its JSON.
+ * @property {string} body The JSON text.
  * @property {number} priority
  * @property {'once' | 'skip'} missed
  * @property {boolean} paused
@@ -187,7 +187,7 @@
  * @property {string[]} not_ready
  * @property {string | null} leader
  * @property {Member[]} members
- * @property {Group[]} [groups] If there are several.
+ * @property {Group[]} [groups] Present if the cluster has several groups.
  */
 
 /** @typedef {{group: number, queues: string[], silent: boolean, leader: string | null, members: Member[]}} Group */

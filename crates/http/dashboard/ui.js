@@ -1,4 +1,4 @@
-// What pages are written with, in one place.
+// Re-exports the UI libraries.
 
 import { h, render } from './vendor/preact.js';
 import htm from './vendor/htm.js';
@@ -7,5 +7,5 @@ export { render };
 export { useEffect, useId, useLayoutEffect, useRef, useState } from './vendor/hooks.js';
 export { signal } from './vendor/signals.js';
 
-/** Everything put in with `${}` is text or an attribute's value, never markup. */
+/** Interpolated strings become text or attribute values, never markup. */
 export const html = htm.bind(h);

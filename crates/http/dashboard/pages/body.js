@@ -2,7 +2,7 @@
 
 import { read } from '../json.js';
 import { Copy } from '../parts.js';
-import { useSome } from '../some.js';
+import { useShowMore } from '../some.js';
 import { bytes, cut } from '../text.js';
 import { html, useState } from '../ui.js';
 
@@ -10,7 +10,7 @@ import { html, useState } from '../ui.js';
 /** @typedef {import('../json.js').Value} Value */
 
 /**
- * What a message says, in one line.
+ * Returns the first 200 characters of the body, or undefined if it is binary or absent.
  * @param {Message} message
  */
 export function preview(message) {
@@ -22,7 +22,7 @@ export function preview(message) {
 const decode = (base64) => Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
 
 /**
- * As text if it is one.
+ * Decodes UTF-8. Returns undefined if the bytes are invalid.
  * @param {Uint8Array} raw
  */
 function asText(raw) {
@@ -62,7 +62,7 @@ function Json({ text }) {
   try {
     value = read(text);
   } catch {
-    // Thousands of brackets in each other.
+    // Deeply nested JSON overflows the parser's stack.
     return html`<pre class="body">${text}</pre>`;
   }
   return html`<div class="json"><${Part} value=${value} depth=${0} /></div>`;
@@ -71,7 +71,7 @@ function Json({ text }) {
 /** @param {{value: Value, name?: string, depth: number}} props */
 function Part({ value, name, depth }) {
   const [isOpen, setOpen] = useState(depth < 2);
-  const [members, more] = useSome(value.members ?? [], 100);
+  const [members, more] = useShowMore(value.members ?? [], 100);
   const label = name !== undefined && html`<span class="name">${name}</span>: `;
   if (!value.members) {
     const kind = value.text.startsWith('"') ? 'string' : 'word';
@@ -88,7 +88,7 @@ function Part({ value, name, depth }) {
 /** @param {{raw: Uint8Array}} props */
 function Bytes({ raw }) {
   const starts = Array.from({ length: Math.ceil(raw.length / 16) }, (_, line) => line * 16);
-  const [shown, more] = useSome(starts, 256);
+  const [shown, more] = useShowMore(starts, 256);
   const lines = shown.map((start) => {
     const part = [...raw.subarray(start, start + 16)];
     const hex = part.map((byte) => byte.toString(16).padStart(2, '0')).join(' ');

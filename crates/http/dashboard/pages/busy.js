@@ -1,10 +1,10 @@
-// What workers have, over all queues and tubes: what hangs stands on top.
+// The in-flight messages of all queues and tubes, longest-running first.
 
-import { ask } from '../api.js';
+import { request } from '../api.js';
 import { useLive } from '../live.js';
 import { Empty, Fault, Missing } from '../parts.js';
 import { route, to } from '../route.js';
-import { count, several, span } from '../text.js';
+import { count, plural, span } from '../text.js';
 import { html } from '../ui.js';
 import { Since, Tags } from './messages.js';
 import { holder } from './worker.js';
@@ -26,7 +26,7 @@ export function BusyPage({ cluster }) {
 /** @param {{cluster?: import('../types.js').Cluster}} props */
 function InFlight({ cluster }) {
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').InFlight>} */ (ask('GET', `/in-flight?limit=${SHOWN}`, { signal: stop })),
+    (stop) => /** @type {Promise<import('../types.js').InFlight>} */ (request('GET', `/in-flight?limit=${SHOWN}`, { signal: stop })),
     'in-flight',
   );
   const messages = data?.messages ?? [];
@@ -51,7 +51,7 @@ function InFlight({ cluster }) {
             <td class="wrap"><span class="before">held by </span>${holder(message, cluster)}</td>
             <td class="number"><span class="before">for </span><${Since} message=${message} /></td>
             <td class="number" data-label="left">${span((message.lease_ends_in_ms ?? 0) / 1_000)}</td>
-            <td class=${failures ? '' : 'nothing'}>${failures ? several(failures, 'failure') : 'none'} ${error && html`<span class="error">${error}</span>`}</td>
+            <td class=${failures ? '' : 'nothing'}>${failures ? plural(failures, 'failure') : 'none'} ${error && html`<span class="error">${error}</span>`}</td>
           </tr>`;
         })}
       </tbody>

@@ -1,11 +1,11 @@
 // The dead letters of a queue, grouped by their last error.
 
-import { ask, at } from '../api.js';
+import { request, at } from '../api.js';
 import { useLive } from '../live.js';
 import { Act } from '../parts.js';
 import { to } from '../route.js';
-import { useSome } from '../some.js';
-import { count, several } from '../text.js';
+import { useShowMore } from '../some.js';
+import { count, plural } from '../text.js';
 import { html } from '../ui.js';
 
 /** @typedef {import('./change.js').Verb} Verb */
@@ -23,11 +23,11 @@ const REFRESH_MS = 15_000;
 /** @param {{name: string, act: (verb: Verb, cause: string) => void}} props */
 export function Causes({ name, act }) {
   const { data } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Causes>} */ (ask('GET', at`/queues/${name}/causes`, { signal: stop })),
+    (stop) => /** @type {Promise<import('../types.js').Causes>} */ (request('GET', at`/queues/${name}/causes`, { signal: stop })),
     name,
     { every: REFRESH_MS },
   );
-  const [causes, more] = useSome(data?.causes ?? [], 5);
+  const [causes, more] = useShowMore(data?.causes ?? [], 5);
   if (!data?.causes.length) return null;
   return html`<section class="causes" aria-label="Causes">
     <h2>Causes</h2>
@@ -42,6 +42,6 @@ export function Causes({ name, act }) {
         </li>`,
       )}
     </ul>
-    ${more || (data.other > 0 && html`<small>${several(data.other, 'message')} with other causes</small>`)}
+    ${more || (data.other > 0 && html`<small>${plural(data.other, 'message')} with other causes</small>`)}
   </section>`;
 }

@@ -1,9 +1,9 @@
-// Something is done to many messages: first it is said what, and to how many. Messages that come later are never meant.
+// The confirmation dialog for bulk actions. An action never affects messages that arrive after the selection was made.
 
-import { ask, at, problemOf } from '../api.js';
+import { request, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
 import { Dialog, Fault, Field } from '../parts.js';
-import { bytes, count, several } from '../text.js';
+import { bytes, count, plural } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 import { preview } from './body.js';
 
@@ -15,8 +15,8 @@ import { preview } from './body.js';
  * @typedef {object} Plan
  * @property {string} queue
  * @property {Verb} verb
- * @property {import('../types.js').State} state Where the messages are in their life.
- * @property {Message[]} [chosen] These; otherwise all in that state that the filter fits.
+ * @property {import('../types.js').State} state
+ * @property {Message[]} [chosen] The selected messages. The default is all messages in `state` that match `filter`.
  * @property {URLSearchParams} filter
  */
 
@@ -44,18 +44,18 @@ function consequence({ verb, state }) {
 /** @param {Plan} plan */
 async function select({ queue, state, filter }) {
   const { older_s: older, ...rest } = Object.fromEntries(filter);
-  const asked = older === undefined ? rest : { ...rest, older_s: Number(older) };
-  const json = filter.size ? { state, filter: asked } : { state, all: true };
-  return /** @type {Promise<Selection>} */ (ask('POST', at`/queues/${queue}/selections`, { json, bodies: 3 }));
+  const criteria = older === undefined ? rest : { ...rest, older_s: Number(older) };
+  const json = filter.size ? { state, filter: criteria } : { state, all: true };
+  return /** @type {Promise<Selection>} */ (request('POST', at`/queues/${queue}/selections`, { json, bodies: 3 }));
 }
 
 /** @typedef {import('../types.js').Stats} Stats */
 
 /** @param {string} queue @returns {Promise<Stats>} */
-const stats = (queue, /** @type {AbortSignal | undefined} */ stop = undefined) => ask('GET', at`/queues/${queue}/stats`, { signal: stop });
+const stats = (queue, /** @type {AbortSignal | undefined} */ stop = undefined) => request('GET', at`/queues/${queue}/stats`, { signal: stop });
 
 /**
- * Whether it helped: what workers have done since messages returned to them.
+ * Shows how many messages have completed or failed since a retry.
  * @param {{queue: string, before: Stats}} props
  */
 function Outcome({ queue, before }) {
@@ -63,8 +63,8 @@ function Outcome({ queue, before }) {
   if (!data?.totals || !before.totals) return null;
   const [done, failed] = [data.totals.done - before.totals.done, data.totals.failed - before.totals.failed];
   const { ready, delayed, in_flight: held } = data.queue;
-  return html`<p>Since the retry, ${queue} has completed ${several(done, 'message')} with${' '}
-    <strong>${several(failed, 'failure')}</strong>. Remaining: ${count(ready + delayed + held)}.</p>`;
+  return html`<p>Since the retry, ${queue} has completed ${plural(done, 'message')} with${' '}
+    <strong>${plural(failed, 'failure')}</strong>. Remaining: ${count(ready + delayed + held)}.</p>`;
 }
 
 /** @param {{plan: Plan, close: () => void}} props */
@@ -82,26 +82,26 @@ export function Change({ plan, close }) {
     if (!chosen) select(plan).then(setSelection, (error) => setProblem(problemOf(error)));
   }, []);
   const words = WORDS[verb];
-  const all = selection && `${selection.at_least ? 'at least ' : ''}${several(selection.count, 'message')}`;
+  const all = selection && `${selection.at_least ? 'at least ' : ''}${plural(selection.count, 'message')}`;
 
-  const carryOut = async (/** @type {Event} */ event) => {
+  const execute = async (/** @type {Event} */ event) => {
     event.preventDefault();
     if (!selection) return;
     setStep('works');
     setProblem(undefined);
     isStopped.current = false;
     const action = { action: verb, ...(verb === 'move' && { to }), ...(verb === 'delete' && state === 'in_flight' && { in_flight: true }) };
-    const whose = chosen ? { ids: chosen.map((message) => message.id) } : { selection: selection.selection };
+    const target = chosen ? { ids: chosen.map((message) => message.id) } : { selection: selection.selection };
     try {
       if (verb === 'retry' && !before) setBefore(await stats(queue));
-      for (let rest = whose, sum = done; ; ) {
-        const said = await ask('POST', at`/queues/${queue}/actions`, { json: { ...action, ...rest } });
-        sum += said.done;
+      for (let rest = target, sum = done; ; ) {
+        const result = await request('POST', at`/queues/${queue}/actions`, { json: { ...action, ...rest } });
+        sum += result.done;
         setDone(sum);
-        if (said.left === 0 || isStopped.current) break;
-        rest = { selection: said.selection };
-        // After an error one goes on from here.
-        setSelection({ ...selection, selection: said.selection });
+        if (result.left === 0 || isStopped.current) break;
+        rest = { selection: result.selection };
+        // Save the remaining selection, so that the user can continue after an error.
+        setSelection({ ...selection, selection: result.selection });
       }
       setStep('over');
     } catch (error) {
@@ -112,20 +112,20 @@ export function Change({ plan, close }) {
 
   if (step === 'over') {
     const left = selection && !isStopped.current ? selection.count - done : 0;
-    // Another dialog, so that its button gets the focus.
-    return html`<${Dialog} key="over" title=${`${words.past} ${several(done, 'message')}`} close=${close}>
-      ${left > 0 && html`<p>Skipped ${several(left, 'message')} that had changed or did not qualify.</p>`}
+    // The new key remounts the dialog, so that its button gets the focus.
+    return html`<${Dialog} key="over" title=${`${words.past} ${plural(done, 'message')}`} close=${close}>
+      ${left > 0 && html`<p>Skipped ${plural(left, 'message')} that had changed or did not qualify.</p>`}
       ${isStopped.current && html`<p>Stopped. The remaining messages are unchanged.</p>`}
       ${before && html`<${Outcome} queue=${queue} before=${before} />`}
       <div class="buttons"><button type="button" class="first" autofocus onClick=${close}>Close</button></div>
     <//>`;
   }
-  const isSure = verb !== 'delete' || chosen || typed === queue;
+  const isConfirmed = verb !== 'delete' || chosen || typed === queue;
   return html`<${Dialog} title=${all ? `${words.title} ${all} in ${queue}` : 'Counting…'} close=${close} busy=${step === 'works'}>
     ${selection?.count === 0
       ? html`<p>No matching messages remain.</p>
           <div class="buttons"><button type="button" class="first" onClick=${close}>Close</button></div>`
-      : html`<form onSubmit=${carryOut}>
+      : html`<form onSubmit=${execute}>
           <p>${consequence(plan)}</p>
           <ul class="sample">
             ${selection?.sample.map((message) => html`<li key=${message.id}>${message.id} <code class="body">${preview(message) ?? bytes(message.body_bytes)}</code></li>`)}
@@ -147,7 +147,7 @@ export function Change({ plan, close }) {
             ${step === 'works'
               ? html`<button type="button" onClick=${() => (isStopped.current = true)}>Stop</button>`
               : html`<button type="button" onClick=${close}>Cancel</button>
-                  <button class=${verb === 'delete' ? 'danger' : 'first'} disabled=${!selection || !isSure}>
+                  <button class=${verb === 'delete' ? 'danger' : 'first'} disabled=${!selection || !isConfirmed}>
                     ${done > 0 ? 'Continue' : `${words.title} ${all ?? ''}`}
                   </button>`}
           </div>

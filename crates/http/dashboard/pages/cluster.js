@@ -1,4 +1,4 @@
-// The nodes that keep the queues, and what to do when one is not well.
+// The cluster page: node health and recovery advice.
 
 import { Command } from '../parts.js';
 import { DASH, bytes, count } from '../text.js';
@@ -14,11 +14,11 @@ function parts(address) {
 }
 
 /**
- * Where the same page is on the other nodes, if their ports are as far apart as this one's: so it is on machines that are
- * set up alike, and with `trellis local`.
+ * This page's URL on the other nodes. Assumes that all have the same offset between peer and API port, as identical
+ * machines and `trellis local` do.
  * @param {Cluster} cluster
  */
-export function elsewhere({ node, members: near, groups }) {
+export function otherNodes({ node, members: near, groups }) {
   const members = groups?.flatMap((group) => group.members) ?? near;
   const own = members.find((member) => member.name === node)?.address;
   // Behind a reverse proxy, the other nodes' URLs are unknown.
@@ -45,7 +45,7 @@ export function ClusterPage({ cluster }) {
     ${groups.map(
       (group) => html`<section key=${group.group}>
         <h2>Group ${group.group}</h2>
-        <p>${had(group)}</p>
+        <p>${owned(group)}</p>
         ${group.silent
           ? html`<p class="health warn">This group is unreachable. Its queues are unavailable until a majority of its nodes returns.</p>`
           : html`<${Nodes} members=${group.members} cluster=${cluster} />`}
@@ -54,7 +54,7 @@ export function ClusterPage({ cluster }) {
 }
 
 /** @param {import('../types.js').Group} group */
-function had({ group, queues }) {
+function owned({ group, queues }) {
   const names = queues.map((name, i) => html`${i > 0 && ', '}<code>${name}</code>`);
   if (group > 0) return queues.length > 0 ? html`Owns the queues ${names}.` : 'Owns no queues.';
   return html`Owns all queues not assigned to another group${queues.length > 0 && html`, and ${names}`}.`;
@@ -62,7 +62,7 @@ function had({ group, queues }) {
 
 /** The nodes of one group. @param {{members: Member[], cluster: Cluster}} props */
 function Nodes({ members, cluster }) {
-  const links = new Map(elsewhere(cluster).map(({ name, href }) => [name, href]));
+  const links = new Map(otherNodes(cluster).map(({ name, href }) => [name, href]));
   const voters = members.filter((member) => member.voter);
   const present = voters.filter((member) => member.present).length;
   const needed = Math.floor(voters.length / 2) + 1;

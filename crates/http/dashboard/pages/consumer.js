@@ -1,7 +1,7 @@
-// Who gets the messages of a queue: workers that ask for them, or an address to which each is sent.
+// The consumer settings of a queue: pulling workers, WebSocket workers or a webhook.
 
-import { ask, at, problemOf } from '../api.js';
-import { Act, Copy, Dialog, Fault, Field, say } from '../parts.js';
+import { request, at, problemOf } from '../api.js';
+import { Act, Copy, Dialog, Fault, Field, notify } from '../parts.js';
 import { to } from '../route.js';
 import { span } from '../text.js';
 import { html, useState } from '../ui.js';
@@ -18,8 +18,8 @@ function graceText({ outage_grace_s: grace }) {
   return grace ? `An outage of the receiver costs no retries for up to ${span(grace)}.` : 'Every failed delivery costs a retry.';
 }
 
-/** Why messages wait though there is an address. @param {{consumer: Consumer}} props */
-function Trouble({ consumer: { stopped, rests_s: rests } }) {
+/** Explains why a webhook is not receiving messages. @param {{consumer: Consumer}} props */
+function DeliveryWarning({ consumer: { stopped, rests_s: rests } }) {
   if (stopped) {
     return html`<p class="health warn"><strong>Delivery has stopped:</strong> ${stopped}. Messages wait until you resume delivery.</p>`;
   }
@@ -28,11 +28,11 @@ function Trouble({ consumer: { stopped, rests_s: rests } }) {
     message in ${span(rests)}. Other messages wait, and lose no retries during the outage grace period.</p>`;
 }
 
-/** On the page of a queue whose messages are not for everybody. @param {{queue: Queue}} props */
+/** Names the consumer on the queue's overview, unless workers pull. @param {{queue: Queue}} props */
 export function ConsumerLine({ queue: { name, consumer } }) {
   if (!consumer || consumer.kind === 'pull') return null;
   const who = consumer.kind === 'url' ? html`Each message is sent to <code>${consumer.url}</code>.` : 'Messages are delivered to WebSocket workers on /v1/work.';
-  return html`<p>${who} <a href=${to(['queues', name, 'settings'])}>Change consumer</a></p><${Trouble} consumer=${consumer} />`;
+  return html`<p>${who} <a href=${to(['queues', name, 'settings'])}>Change consumer</a></p><${DeliveryWarning} consumer=${consumer} />`;
 }
 
 /** @param {{queue: Queue, again: () => void}} props */
@@ -46,9 +46,9 @@ export function ConsumerSettings({ queue: { name, consumer }, again }) {
   const isUrl = consumer?.kind === 'url';
   const sendAgain = async () => {
     try {
-      await ask('PUT', at`/queues/${name}/consumer`, { json: { kind: 'url', url: consumer?.url } });
+      await request('PUT', at`/queues/${name}/consumer`, { json: { kind: 'url', url: consumer?.url } });
       setProblem(undefined);
-      say(`Resumed delivery to ${consumer?.url}`);
+      notify(`Resumed delivery to ${consumer?.url}`);
     } catch (error) {
       setProblem(problemOf(error));
     }
@@ -61,7 +61,7 @@ export function ConsumerSettings({ queue: { name, consumer }, again }) {
       : consumer?.kind === 'function'
         ? html`<p>WebSocket workers on <code>/v1/work</code> receive messages in batches. beanstalkd clients can also reserve them.</p>`
         : html`<p>Workers pull messages over HTTP or the beanstalkd protocol. A webhook can deliver them to a URL instead.</p>`}
-    ${consumer && html`<${Trouble} consumer=${consumer} />`}
+    ${consumer && html`<${DeliveryWarning} consumer=${consumer} />`}
     <${Fault} problem=${problem} />
     <div class="buttons start">
       ${isUrl && consumer.stopped && html`<${Act} kind="first" does=${sendAgain}>Resume delivery<//>`}
@@ -69,15 +69,15 @@ export function ConsumerSettings({ queue: { name, consumer }, again }) {
       ${isUrl && html`<${Act} does=${() => setOpen('secret')}>Rotate secret…<//>`}
       ${consumer && html`<${Act} kind="danger" does=${() => setOpen('remove')}>Remove consumer…<//>`}
     </div>
-    ${open === 'address' && html`<${Address} name=${name} consumer=${consumer} close=${close} />`}
+    ${open === 'address' && html`<${WebhookForm} name=${name} consumer=${consumer} close=${close} />`}
     ${open === 'secret' && html`<${Rotate} name=${name} close=${close} />`}
     ${open === 'remove' && html`<${Remove} name=${name} isUrl=${isUrl} close=${close} />`}
   </section>`;
 }
 
-/** A secret, which no page shows again. @param {{text: string, close: () => void}} props */
+/** Shows a signing secret, which cannot be viewed again. @param {{text: string, close: () => void}} props */
 export function Secret({ text, close }) {
-  // Only its button closes it.
+  // `busy` disables Escape, so that the user does not dismiss the secret by accident.
   return html`<${Dialog} key="secret" title="Webhook signing secret" close=${close} busy=${true}>
     <p>The receiver uses this secret to verify requests, with any Standard Webhooks library.${' '}
       <strong>It will not be shown again.</strong></p>
@@ -87,7 +87,7 @@ export function Secret({ text, close }) {
 }
 
 /** @param {{name: string, consumer?: Consumer, close: () => void}} props */
-function Address({ name, consumer, close }) {
+function WebhookForm({ name, consumer, close }) {
   const [url, setUrl] = useState(consumer?.url ?? '');
   const currentGrace = String(consumer?.outage_grace_s ?? DAY_S);
   const [grace, setGrace] = useState(currentGrace);
@@ -98,10 +98,10 @@ function Address({ name, consumer, close }) {
     event.preventDefault();
     try {
       const json = { kind: 'url', url, ...(own && { secret: own }), ...(grace !== currentGrace && { outage_grace_s: Number(grace) }) };
-      const said = await ask('PUT', at`/queues/${name}/consumer`, { json });
-      const isKept = !said.secret && !own;
-      say(`Messages in ${name} are now sent to ${url}${isKept ? '. The secret is unchanged; use “Rotate secret…” to replace it' : ''}`);
-      if (said.secret) setSecret(said.secret);
+      const response = await request('PUT', at`/queues/${name}/consumer`, { json });
+      const isKept = !response.secret && !own;
+      notify(`Messages in ${name} are now sent to ${url}${isKept ? '. The secret is unchanged; use “Rotate secret…” to replace it' : ''}`);
+      if (response.secret) setSecret(response.secret);
       else close();
     } catch (error) {
       setProblem(problemOf(error));
@@ -135,8 +135,8 @@ function Rotate({ name, close }) {
   const rotate = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      const said = await ask('POST', at`/queues/${name}/consumer/rotate-secret`, { json: { overlap_s: Number(overlap) } });
-      setSecret(said.secret);
+      const response = await request('POST', at`/queues/${name}/consumer/rotate-secret`, { json: { overlap_s: Number(overlap) } });
+      setSecret(response.secret);
     } catch (error) {
       setProblem(problemOf(error));
     }
@@ -164,8 +164,8 @@ function Remove({ name, isUrl, close }) {
   const remove = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      await ask('DELETE', at`/queues/${name}/consumer`);
-      say(`Removed the consumer of ${name}`);
+      await request('DELETE', at`/queues/${name}/consumer`);
+      notify(`Removed the consumer of ${name}`);
       close();
     } catch (error) {
       setProblem(problemOf(error));

@@ -1,6 +1,6 @@
-// What happened in a queue over time, as the cluster counted it.
+// The chart of a queue's activity over time, and its totals.
 
-import { ask, at } from '../api.js';
+import { request, at } from '../api.js';
 import { useLive } from '../live.js';
 import { Fault } from '../parts.js';
 import { count } from '../text.js';
@@ -9,7 +9,7 @@ import { html, useEffect, useRef, useState } from '../ui.js';
 /** @typedef {import('../types.js').Series} Series */
 /** @typedef {import('../types.js').Counts} Counts */
 
-/** Each line of the chart, with its colour in the style sheet. */
+/** The chart's series, each with the CSS variable for its color. */
 const LINES = /** @type {const} */ ([
   ['sent', '--line-1'],
   ['done', '--line-2'],
@@ -43,7 +43,7 @@ const TOTALS = [
 export function History({ name, totals }) {
   const [range, setRange] = useState('1h');
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<Series>} */ (ask('GET', `${at`/queues/${name}/observability`}?range=${range}`, { signal: stop })),
+    (stop) => /** @type {Promise<Series>} */ (request('GET', `${at`/queues/${name}/observability`}?range=${range}`, { signal: stop })),
     `${name}?${range}`,
     { every: 5_000 },
   );
@@ -63,7 +63,7 @@ const minutes = new Intl.DateTimeFormat('en-GB', { timeStyle: 'short' });
 const days = new Intl.DateTimeFormat('en-GB', { weekday: 'short', day: 'numeric' });
 
 /**
- * The time below each line, and the day instead where it changes.
+ * Labels the ticks of the time axis with the time, or with the day at midnight.
  * @param {unknown} _
  * @param {number[]} ticks
  */
@@ -84,7 +84,7 @@ function Chart({ series }) {
     let isGone = false;
     let remove = () => {};
     const draw = async () => {
-      // Only this page needs it. The node may go down meanwhile.
+      // Only this page needs uPlot, so it loads on demand. The import fails if the node has gone down.
       const loaded = await import('../vendor/uplot.js').catch(() => undefined);
       const box = place.current;
       if (isGone || !box) return;

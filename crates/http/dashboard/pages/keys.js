@@ -1,22 +1,22 @@
-// The keys of a queue's messages, and what each of them holds up.
+// The message keys of a queue, with the waiting and in-flight messages of each.
 
-import { ask, at } from '../api.js';
+import { request, at } from '../api.js';
 import { useLive } from '../live.js';
 import { Empty, Fault } from '../parts.js';
 import { route, to } from '../route.js';
 import { count } from '../text.js';
 import { html } from '../ui.js';
 
-/** Nobody counts further. */
+/** The server stops counting a key's waiting messages at this number. */
 const COUNTED_MAX = 1_000;
 
 /** @param {{name: string}} props */
 export function KeysPage({ name }) {
   const cursor = route.value.query.get('cursor') ?? '';
-  const asked = new URLSearchParams({ limit: '50', ...(cursor && { cursor }) });
+  const params = new URLSearchParams({ limit: '50', ...(cursor && { cursor }) });
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Keys>} */ (ask('GET', `${at`/queues/${name}/keys`}?${asked}`, { signal: stop })),
-    `${name}?${asked}`,
+    (stop) => /** @type {Promise<import('../types.js').Keys>} */ (request('GET', `${at`/queues/${name}/keys`}?${params}`, { signal: stop })),
+    `${name}?${params}`,
   );
   if (data?.keys.length === 0 && !cursor) {
     return html`<${Empty}>No messages have a key. Use keys, such as customer IDs, for FIFO ordering

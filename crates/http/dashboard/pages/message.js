@@ -1,6 +1,6 @@
 // One message, live or finished: its state, its timeline and its body.
 
-import { ask, at, problemOf } from '../api.js';
+import { request, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
 import { Act, Fault, Moment } from '../parts.js';
 import { go, to } from '../route.js';
@@ -8,7 +8,7 @@ import { bytes, count } from '../text.js';
 import { html, useRef, useState } from '../ui.js';
 import { Body } from './body.js';
 import { Change } from './change.js';
-import { Fate, LABELS, StateTag, Tags, isDeadLetter, verbs } from './messages.js';
+import { StateDetails, LABELS, StateTag, Tags, isDeadLetter, verbs } from './messages.js';
 import { Resend } from './resend.js';
 import { Send } from './send.js';
 import { TimelineTable, capitalize } from './timeline.js';
@@ -28,11 +28,11 @@ const KINDS = { retry: 'first', redrive: 'first', move: '', delete: 'danger' };
  */
 async function load(name, id, signal) {
   try {
-    return await ask('GET', at`/messages/${id}`, { signal, bodies: 2 });
+    return await request('GET', at`/messages/${id}`, { signal, bodies: 2 });
   } catch (error) {
     // During an upgrade, the message's group may not have timelines yet.
     if (!name || problemOf(error).code !== 'route_not_found') throw error;
-    const message = await ask('GET', at`/queues/${name}/messages/${id}`, { signal, bodies: 1 });
+    const message = await request('GET', at`/queues/${name}/messages/${id}`, { signal, bodies: 1 });
     return { id, status: 'live', summary: '', message: { queue: name, ...message }, attempts: [], missing_attempts: 0, exits: [] };
   }
 }
@@ -112,7 +112,7 @@ function Facts({ message, name, cluster }) {
   const isDead = isDeadLetter(message);
   return html`<dl>
     ${queue !== name && html`<dt>Queue</dt><dd><a href=${to(['queues', queue])}>${queue}</a></dd>`}
-    <dt>Status</dt><dd><${Fate} message=${message} cluster=${cluster} /></dd>
+    <dt>Status</dt><dd><${StateDetails} message=${message} cluster=${cluster} /></dd>
     <dt>Sent</dt><dd><${Moment} at=${message.sent_at} /></dd>
     <dt>Deliveries</dt><dd>${count(message.attempt)}</dd>
     <dt>Failures</dt>

@@ -1,10 +1,10 @@
-// The messages of a queue in one state. What is looked for stands in the address.
+// Lists the messages of a queue in one state. The filter is part of the URL.
 
-import { ask, at, now } from '../api.js';
+import { request, at, now } from '../api.js';
 import { useLive } from '../live.js';
-import { Act, Empty, Fault, Moment, exactly } from '../parts.js';
+import { Act, Empty, Fault, Moment, dateTime } from '../parts.js';
 import { go, route, to } from '../route.js';
-import { DASH, bytes, count, several, span } from '../text.js';
+import { DASH, bytes, count, plural, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { preview } from './body.js';
 import { Causes } from './causes.js';
@@ -24,7 +24,7 @@ const STATES = [
   ['dead', 'Dead letters'],
 ];
 
-/** What can be done to messages in each state. @type {Record<State, import('./change.js').Verb[]>} */
+/** The bulk actions available in each state. @type {Record<State, import('./change.js').Verb[]>} */
 const VERBS = {
   ready: ['move', 'delete'],
   delayed: ['retry', 'move', 'delete'],
@@ -33,7 +33,7 @@ const VERBS = {
 };
 
 /**
- * Dead letters of other queues can return to them.
+ * Returns the available actions. Redrive is added if the list has dead letters of other queues.
  * @param {State} state
  * @param {Message[]} messages
  */
@@ -53,7 +53,7 @@ export function MessagesPage({ name, cluster, queue }) {
   const [change, setChange] = useState(/** @type {import('./change.js').Plan | undefined} */ (undefined));
   const { data, problem, again } = useLive(
     (stop) =>
-      /** @type {Promise<Messages>} */ (ask('GET', `${at`/queues/${name}/messages`}?${asked}&limit=50`, { signal: stop, bodies: 3 })),
+      /** @type {Promise<Messages>} */ (request('GET', `${at`/queues/${name}/messages`}?${asked}&limit=50`, { signal: stop, bodies: 3 })),
     about,
     { hold: chosen.size > 0 || change !== undefined },
   );
@@ -73,7 +73,7 @@ export function MessagesPage({ name, cluster, queue }) {
     again();
   };
   const inState = (/** @type {State} */ other) => to(['queues', name, 'messages'], { ...Object.fromEntries(filter), reason: '', state: other });
-  const whose = chosen.size ? several(chosen.size, 'selected message') : filter.size ? 'all matches' : 'all messages';
+  const whose = chosen.size ? plural(chosen.size, 'selected message') : filter.size ? 'all matches' : 'all messages';
   return html`<nav class="states" aria-label="State">
       ${STATES.map(([its, text]) => html`<a href=${inState(its)} aria-current=${its === state ? 'true' : undefined}>${text}</a>`)}
     </nav>
@@ -92,7 +92,7 @@ export function MessagesPage({ name, cluster, queue }) {
     html`<p class="pages">
       ${asked.get('cursor') && html`<a href=${to(['queues', name, 'messages'], { ...Object.fromEntries(asked), cursor: '' })}>First page</a>`}
       ${data.next && html`<a href=${to(['queues', name, 'messages'], { ...Object.fromEntries(asked), cursor: data.next })}>Next page</a>`}
-      ${filter.size > 0 && html`<span>${several(data.examined, 'message')} scanned for this page</span>`}
+      ${filter.size > 0 && html`<span>${plural(data.examined, 'message')} scanned for this page</span>`}
     </p>`}
     ${change && html`<${Change} plan=${change} close=${close} />`}`;
 }
@@ -181,7 +181,7 @@ function List({ name, state, messages, cluster, chosen, choose }) {
             <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}; open the message to view it`}</code>
           </th>
           <td class="sent"><${Moment} at=${message.sent_at} /></td>
-          <td><${Fate} message=${message} cluster=${cluster} /></td>
+          <td><${StateDetails} message=${message} cluster=${cluster} /></td>
         </tr>`,
       )}
     </tbody>
@@ -203,12 +203,12 @@ export function Tags({ name, state, message }) {
 }
 
 /**
- * What there is to say of a message, by its state.
+ * The details that matter in a message's current state.
  * @param {{message: Message, cluster?: Cluster}} props
  */
-export function Fate({ message, cluster }) {
+export function StateDetails({ message, cluster }) {
   const { state, failures, error, died, finished } = message;
-  const failed = failures > 0 && several(failures, 'failure');
+  const failed = failures > 0 && plural(failures, 'failure');
   const why = error && html`<span class="error">${error}</span>`;
   if (finished) return html`${outcome(finished)} <${Moment} at=${finished.at} />${failed && `, after ${failed}`} ${finished.outcome !== 'done' && why}`;
   if (state === 'delayed') return html`in ${span((message.ready_in_ms ?? 0) / 1_000)} ${failed && html`after ${failed}`} ${why}`;
@@ -218,14 +218,14 @@ export function Fate({ message, cluster }) {
   }
   if (isDeadLetter(message)) {
     if (!died) return html`buried by a worker ${why}`;
-    const reason = died.reason === 'rejected' ? 'rejected' : `failed ${several(died.failures, 'time')}`;
+    const reason = died.reason === 'rejected' ? 'rejected' : `failed ${plural(died.failures, 'time')}`;
     return html`${reason}, <${Moment} at=${died.at} /> ${why}`;
   }
   return html`${failed || 'no failures'} ${why}`;
 }
 
 /**
- * In a dead-letter queue, a message is ready and its failures are counted anew.
+ * A message that has moved to a dead-letter queue is ready there, with its failure count reset.
  * @param {Message} message
  */
 export const isDeadLetter = ({ state, died, failures }) => state === 'dead' || (state === 'ready' && died !== undefined && failures === 0);
@@ -241,10 +241,10 @@ export function StateTag({ message }) {
   return html`<span class=${isDead || text === 'dropped' || text === 'expired' ? 'tag warn' : 'tag'}>${text}</span>`;
 }
 
-/** For how long a worker has it. @param {{message: Message}} props */
+/** How long a worker has held the message. @param {{message: Message}} props */
 export function Since({ message: { held_since: since } }) {
   if (!since) return DASH;
-  return html`<time datetime=${since} title=${exactly(since)}>${span((now() - Date.parse(since)) / 1_000)}</time>`;
+  return html`<time datetime=${since} title=${dateTime(since)}>${span((now() - Date.parse(since)) / 1_000)}</time>`;
 }
 
 /** @param {{state: State, data: Messages, filter: URLSearchParams, name: string, managed?: boolean}} props */

@@ -1,9 +1,9 @@
 // The dialog that creates a queue.
 
-import { ask, at, problemOf } from '../api.js';
-import { Dialog, Fault, Field, say } from '../parts.js';
+import { request, at, problemOf } from '../api.js';
+import { Dialog, Fault, Field, notify } from '../parts.js';
 import { go, to } from '../route.js';
-import { several } from '../text.js';
+import { plural } from '../text.js';
 import { html, useState } from '../ui.js';
 
 /** @param {{close: () => void}} props */
@@ -13,8 +13,8 @@ export function NewQueue({ close }) {
   const make = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      await ask('PUT', at`/queues/${name}`, { json: {}, headers: { 'if-none-match': '*' } });
-      say(`Created ${name}`);
+      await request('PUT', at`/queues/${name}`, { json: {}, headers: { 'if-none-match': '*' } });
+      notify(`Created ${name}`);
       close();
       go(to(['queues', name, 'settings']));
     } catch (error) {
@@ -26,7 +26,7 @@ export function NewQueue({ close }) {
       <${Field} label="Name" hint="Letters, digits and + / ; . $ _ ( ) -. An existing tube with this name is converted and keeps its jobs.">
         <input required maxlength="200" autofocus value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} />
       <//>
-      <p>By default, a failed message is retried ${several(3, 'time')}. You can change this on the next page.</p>
+      <p>By default, a failed message is retried ${plural(3, 'time')}. You can change this on the next page.</p>
       <${Fault} problem=${problem} />
       <div class="buttons">
         <button type="button" onClick=${close}>Cancel</button>

@@ -1,7 +1,7 @@
 // How long the messages of a queue recently waited and ran.
 
 import { Tile } from '../parts.js';
-import { millis, several } from '../text.js';
+import { millis, plural } from '../text.js';
 import { html } from '../ui.js';
 
 /** @typedef {import('../types.js').Percentiles} Times */
@@ -9,7 +9,7 @@ import { html } from '../ui.js';
 /** @param {{wait?: Times, run?: Times}} props */
 export function Percentiles({ wait, run }) {
   const tiles = (/** @type {string} */ name, /** @type {Times | undefined} */ times, /** @type {string} */ meaning) => {
-    const hint = `${meaning}. ${times ? `Estimated from ${several(times.count, 'measurement')}` : 'No recent measurements'}.`;
+    const hint = `${meaning}. ${times ? `Estimated from ${plural(times.count, 'measurement')}` : 'No recent measurements'}.`;
     return html`<${Tile} label=${`p50 ${name}`} value=${millis(times?.p50_ms)} hint=${hint} />
       <${Tile} label=${`p95 ${name}`} value=${millis(times?.p95_ms)} hint=${hint} />`;
   };

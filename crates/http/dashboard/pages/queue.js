@@ -1,10 +1,10 @@
-// One queue or plain tube: how it is, and the way to all that belongs to it.
+// The page of one queue or plain tube: its overview, tabs and actions.
 
-import { ask, at, problemOf } from '../api.js';
+import { request, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
-import { Act, Dialog, Fault, Field, Tile, say } from '../parts.js';
+import { Act, Dialog, Fault, Field, Tile, notify } from '../parts.js';
 import { go, to } from '../route.js';
-import { bytes, count, pauseLeft, rate, several, span } from '../text.js';
+import { bytes, count, pauseLeft, rate, plural, span } from '../text.js';
 import { html, useState } from '../ui.js';
 import { ConsumerLine } from './consumer.js';
 import { History } from './history.js';
@@ -12,7 +12,7 @@ import { KeysPage } from './keys.js';
 import { MessagePage } from './message.js';
 import { MessagesPage } from './messages.js';
 import { Percentiles } from './percentiles.js';
-import { holdBack } from './queues.js';
+import { setPaused } from './queues.js';
 import { SearchPage } from './search.js';
 import { Send } from './send.js';
 import { SettingsPage } from './settings.js';
@@ -25,7 +25,7 @@ import { WorkersPage } from './workers.js';
 /** @param {{name: string, rest: string[], cluster?: import('../types.js').Cluster}} props */
 export function QueuePage({ name, rest, cluster }) {
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<Stats>} */ (ask('GET', at`/queues/${name}/stats`, { signal: stop })),
+    (stop) => /** @type {Promise<Stats>} */ (request('GET', at`/queues/${name}/stats`, { signal: stop })),
     name,
   );
   const [page = '', id] = rest;
@@ -47,7 +47,7 @@ export function QueuePage({ name, rest, cluster }) {
         ${page === 'workers' && html`<${WorkersPage} queue=${name} />`}
         ${page === 'keys' && html`<${KeysPage} name=${name} />`}
         ${page === 'settings' && queue && html`<${SettingsPage} queue=${queue} again=${again} />`}
-        ${page === '' && data && html`<${Now} stats=${data} />`}`}`;
+        ${page === '' && data && html`<${Overview} stats=${data} />`}`}`;
 }
 
 /** @param {{name: string, queue?: Queue, again: () => void}} props */
@@ -60,9 +60,9 @@ function Heading({ name, queue, again }) {
   };
   const resume = async () => {
     try {
-      await holdBack(name, false);
+      await setPaused(name, false);
     } catch (error) {
-      say(`${problemOf(error).title}. ${problemOf(error).detail}`);
+      notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
     }
     again();
   };
@@ -84,7 +84,7 @@ function Heading({ name, queue, again }) {
 }
 
 /** @param {{stats: Stats}} props */
-function Now({ stats: { queue, totals, per_minute: rates, wait, run } }) {
+function Overview({ stats: { queue, totals, per_minute: rates, wait, run } }) {
   const { name, settings, status } = queue;
   const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
   const dead = deadLetters(queue);
@@ -128,8 +128,8 @@ function Pause({ name, close }) {
     event.preventDefault();
     const time = minutes ? { for_s: Math.max(1, Math.round(Number(minutes) * 60)) } : {};
     try {
-      await ask('POST', at`/queues/${name}/pause`, { json: time });
-      say(`Paused ${name}`);
+      await request('POST', at`/queues/${name}/pause`, { json: time });
+      notify(`Paused ${name}`);
       close();
     } catch (error) {
       setProblem(problemOf(error));
@@ -154,17 +154,17 @@ function DeleteQueue({ queue, close }) {
   const [typed, setTyped] = useState('');
   const [isBusy, setBusy] = useState(false);
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  // As they were when the question was asked.
-  const [there] = useState(queue.ready + queue.delayed + queue.in_flight + queue.buried);
+  // The message count when the dialog opened. Later refreshes do not change what the user confirms.
+  const [total] = useState(queue.ready + queue.delayed + queue.in_flight + queue.buried);
   const drop = async (/** @type {Event} */ event) => {
     event.preventDefault();
     setBusy(true);
     setProblem(undefined);
     try {
       const path = at`/queues/${name}`;
-      if (there === 0) await ask('DELETE', path);
+      if (total === 0) await request('DELETE', path);
       else await dropAll(path);
-      say(`Deleted ${name}`);
+      notify(`Deleted ${name}`);
       close();
       go(to(['queues']));
     } catch (error) {
@@ -174,7 +174,7 @@ function DeleteQueue({ queue, close }) {
   };
   return html`<${Dialog} title=${`Delete ${name}`} close=${close} busy=${isBusy}>
     <form onSubmit=${drop}>
-      <p>This deletes the queue’s settings, statistics and message history${there > 0 && html`, and <strong>${several(there, 'message')}</strong>, including
+      <p>This deletes the queue’s settings, statistics and message history${total > 0 && html`, and <strong>${plural(total, 'message')}</strong>, including
         any in flight`}. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
       <${Field} label=${`Type ${name} to confirm`}>
         <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />
@@ -188,18 +188,18 @@ function DeleteQueue({ queue, close }) {
   <//>`;
 }
 
-/** Between two requests somebody may send more; so often that is tried. */
+/** The maximum number of attempts. An attempt fails if a producer sends more messages after the selection. */
 const TRIES = 5;
 
 /**
- * Deletes a queue with its messages. One request deletes so many, and then names the others.
+ * Deletes a queue and its messages. Each request deletes a limited number and returns a selection of the rest.
  * @param {string} path
  */
 async function dropAll(path) {
   for (let rest = '', tries = TRIES; ; ) {
-    const { selection } = rest ? { selection: rest } : await ask('POST', `${path}/selections`, { json: { all: true } });
+    const { selection } = rest ? { selection: rest } : await request('POST', `${path}/selections`, { json: { all: true } });
     try {
-      await ask('DELETE', `${path}?${new URLSearchParams({ selection })}`);
+      await request('DELETE', `${path}?${new URLSearchParams({ selection })}`);
       return;
     } catch (error) {
       const problem = problemOf(error);

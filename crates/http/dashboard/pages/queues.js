@@ -1,8 +1,8 @@
 // All queues and plain tubes, one page at a time, sorted by the node.
 
-import { ask, at, problemOf } from '../api.js';
+import { request, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
-import { Act, Command, Empty, Fault, Field, Missing, Tile, Trend, say } from '../parts.js';
+import { Act, Command, Empty, Fault, Field, Missing, Tile, Trend, notify } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { count, pauseLeft, rate, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
@@ -11,26 +11,26 @@ import { Attention, StatusTag, backlog, deadLetters } from './status.js';
 /** @typedef {import('../types.js').Queues} Queues */
 /** @typedef {import('../types.js').Summary} Summary */
 
-/** How many numbers of the past a small chart has: at one every 2 s, three minutes. */
-const PAST = 90;
+/** The samples per sparkline: three minutes at one every 2 s. */
+const SAMPLES = 90;
 
-/** What this page has seen of each queue since it was opened. @type {Map<string, number[]>} */
+/** Each queue's message counts since the page opened. @type {Map<string, number[]>} */
 const seen = new Map();
 
-/** Messages sent, and when. @type {{at: number, sent: number}[]} */
+/** Samples of the total sent. @type {{at: number, sent: number}[]} */
 let sent = [];
 
 /** @param {Queues} found */
 function remember({ totals, queues }) {
   for (const queue of queues) {
     const past = seen.get(queue.name) ?? [];
-    seen.set(queue.name, [...past.slice(1 - PAST), backlog(queue) + queue.delayed + queue.in_flight]);
+    seen.set(queue.name, [...past.slice(1 - SAMPLES), backlog(queue) + queue.delayed + queue.in_flight]);
   }
-  sent = [...sent.slice(1 - PAST), { at: Date.now(), sent: totals.sent }];
+  sent = [...sent.slice(1 - SAMPLES), { at: Date.now(), sent: totals.sent }];
 }
 
-/** Messages sent in a second, over what was seen; undefined until there is something to compare. */
-function pace() {
+/** Messages sent per second; undefined without enough samples. */
+function sendRate() {
   const [first, last] = [sent[0], sent.at(-1)];
   if (!first || !last || last.at - first.at < 1_000 || last.sent < first.sent) return undefined;
   return ((last.sent - first.sent) * 1_000) / (last.at - first.at);
@@ -40,25 +40,25 @@ function pace() {
  * @param {string} name
  * @param {boolean} pause
  */
-export async function holdBack(name, pause) {
-  await ask('POST', pause ? at`/queues/${name}/pause` : at`/queues/${name}/resume`);
-  say(pause ? `Paused ${name}: it accepts messages but delivers none` : `Resumed ${name}`);
+export async function setPaused(name, pause) {
+  await request('POST', pause ? at`/queues/${name}/pause` : at`/queues/${name}/resume`);
+  notify(pause ? `Paused ${name}: it accepts messages but delivers none` : `Resumed ${name}`);
 }
 
 /** @param {{NewQueue?: any}} props The dialog is loaded after this page. */
 export function QueuesPage({ NewQueue }) {
   const { query } = route.value;
-  const asked = new URLSearchParams({ limit: '50' });
+  const params = new URLSearchParams({ limit: '50' });
   for (const name of ['prefix', 'sort', 'cursor']) {
     const value = query.get(name);
-    if (value) asked.set(name, value);
+    if (value) params.set(name, value);
   }
   const [isNew, setNew] = useState(false);
   const { data, problem, again } = useLive(async (stop) => {
-    const found = /** @type {Queues} */ (await ask('GET', `/queues?${asked}`, { signal: stop }));
+    const found = /** @type {Queues} */ (await request('GET', `/queues?${params}`, { signal: stop }));
     remember(found);
     return found;
-  }, asked.toString());
+  }, params.toString());
   const totals = data?.totals;
   const dead = totals && totals.buried + (totals.ready_dead_letters ?? 0);
   return html`<div class="title">
@@ -73,7 +73,7 @@ export function QueuesPage({ NewQueue }) {
       <${Tile} label="in flight" value=${count(totals?.in_flight)} hint="Being processed by workers" />
       <${Tile} label="dead letters" value=${count(dead)} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
       <${Tile} label="consumers waiting" value=${count(totals?.waiting)} hint="Workers and webhook senders" />
-      <${Tile} label="sent per second" value=${rate(pace())} hint="Average since this page was opened, over at most three minutes" />
+      <${Tile} label="sent per second" value=${rate(sendRate())} hint="Average since this page was opened, over at most three minutes" />
     </ul>
     <div class="filters"><${Filter} query=${query} /><${ById} /></div>
     <${Fault} problem=${problem} again=${again} />
@@ -83,7 +83,7 @@ export function QueuesPage({ NewQueue }) {
     ${isNew && NewQueue && html`<${NewQueue} close=${() => setNew(false)} />`}`;
 }
 
-/** For a token that may see some queues, but not which there are. */
+/** For a token that can read some queues but not list them. */
 function ByName() {
   const [name, setName] = useState('');
   const open = (/** @type {Event} */ event) => {
@@ -175,9 +175,9 @@ function Row({ queue, again }) {
   const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
   const toggle = async () => {
     try {
-      await holdBack(name, !isPaused);
+      await setPaused(name, !isPaused);
     } catch (error) {
-      say(`${problemOf(error).title}. ${problemOf(error).detail}`);
+      notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
     }
     again();
   };
@@ -209,7 +209,7 @@ function Row({ queue, again }) {
   </tr>`;
 }
 
-/** For a cluster to which nobody has sent anything yet. */
+/** Shown until the first message is sent. */
 function First() {
   const url = new URL('v1/queues/emails', location.href.split('#')[0]).href;
   return html`<section class="empty">

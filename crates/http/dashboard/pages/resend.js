@@ -1,7 +1,7 @@
 // Sends a copy of a finished message.
 
-import { ask, at, idempotencyKey, problemOf } from '../api.js';
-import { Dialog, Fault, say } from '../parts.js';
+import { request, at, idempotencyKey, problemOf } from '../api.js';
+import { Dialog, Fault, notify } from '../parts.js';
 import { go, to } from '../route.js';
 import { html, useState } from '../ui.js';
 
@@ -14,8 +14,8 @@ export function Resend({ name, id, close }) {
   const send = async () => {
     setBusy(true);
     try {
-      const { messages } = await ask('POST', at`/queues/${name}/messages/${id}/resend`, { headers: { 'idempotency-key': key } });
-      say(`Sent ${id} again as ${messages[0].id}`);
+      const { messages } = await request('POST', at`/queues/${name}/messages/${id}/resend`, { headers: { 'idempotency-key': key } });
+      notify(`Sent ${id} again as ${messages[0].id}`);
       close();
       go(to(['queues', name, 'messages', messages[0].id]));
     } catch (error) {

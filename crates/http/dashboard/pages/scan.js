@@ -1,6 +1,6 @@
 // Runs a search. The server bounds the work of each request, so a page can be empty and still have a successor.
 
-import { ask, at, problemOf, token } from '../api.js';
+import { request, at, problemOf, token } from '../api.js';
 import { useEffect, useRef, useState } from '../ui.js';
 
 /** @typedef {import('../types.js').SearchResults} SearchResults */
@@ -27,10 +27,10 @@ export function useSearch(name, query) {
     try {
       do {
         setProgress({ found, isRunning: true });
-        const asked = new URLSearchParams(query);
-        asked.set('limit', String(wanted - (found?.messages.length ?? 0)));
-        if (found?.next) asked.set('cursor', found.next);
-        const page = await ask('GET', `${at`/queues/${name}/search`}?${asked}`, { signal, bodies: 3 });
+        const params = new URLSearchParams(query);
+        params.set('limit', String(wanted - (found?.messages.length ?? 0)));
+        if (found?.next) params.set('cursor', found.next);
+        const page = await request('GET', `${at`/queues/${name}/search`}?${params}`, { signal, bodies: 3 });
         if (signal.aborted) return;
         found = append(found, page);
       } while (found.next && found.messages.length < wanted && Date.now() < deadline);
@@ -47,7 +47,7 @@ export function useSearch(name, query) {
 }
 
 /**
- * A message that changes state during a search can be on two pages; the later one counts.
+ * A message that changes state during a search can appear on two pages. The later copy replaces the earlier one.
  * @param {SearchResults | undefined} found
  * @param {SearchResults} page
  * @returns {SearchResults}

@@ -1,18 +1,18 @@
-// A schedule that is made or changed. When it would send is asked of the node before anybody saves it.
+// The dialog that creates or edits a schedule. The node previews the next runs before the user saves.
 
-import { ask, at, problemOf } from '../api.js';
+import { request, at, problemOf } from '../api.js';
 import { inWords } from '../cron.js';
 import { isJson, spread } from '../json.js';
-import { Act, Dialog, Fault, Field, Moment, say } from '../parts.js';
+import { Act, Dialog, Fault, Field, Moment, notify } from '../parts.js';
 import { html, useEffect, useState } from '../ui.js';
 import { Secret } from './consumer.js';
 
 /** @typedef {import('../types.js').Schedule} Schedule */
 
 /**
- * A time as clocks show it in that zone.
+ * Formats a time in a time zone.
  * @param {string} moment
- * @param {string} [zone] That of this browser if it is left out.
+ * @param {string} [zone] Defaults to the browser's time zone.
  */
 export function clock(moment, zone) {
   /** @type {Intl.DateTimeFormatOptions} */
@@ -20,13 +20,13 @@ export function clock(moment, zone) {
   try {
     return new Intl.DateTimeFormat('en-GB', { ...parts, timeZone: zone }).format(new Date(moment));
   } catch {
-    // The node knows zones that this browser does not.
+    // The node may support time zones that this browser does not.
     return `${new Intl.DateTimeFormat('en-GB', { ...parts, timeZone: 'UTC' }).format(new Date(moment))} UTC`;
   }
 }
 
 /**
- * The next time, and some more behind a click.
+ * Shows the next run, and expands to show later ones.
  * @param {{times: string[], zone?: string, empty?: string}} props
  */
 export function Next({ times: [first, ...more], zone, empty }) {
@@ -38,10 +38,10 @@ export function Next({ times: [first, ...more], zone, empty }) {
 
 const COMMON = ['0 * * * *', '*/15 * * * *', '0 9 * * *', '30 9 * * MON-FRI', '0 9 * * MON', '0 6 1 * *'];
 
-/** How long somebody types without being answered. */
-const TYPES_MS = 300;
+/** How long the preview waits after the last keystroke. */
+const DEBOUNCE_MS = 300;
 
-/** As an input wants it, by this browser's clock. @param {string | undefined} moment */
+/** Formats a time for a `datetime-local` input, in the browser's time zone. @param {string | undefined} moment */
 function local(moment) {
   if (!moment) return '';
   const date = new Date(moment);
@@ -57,7 +57,7 @@ const formOf = (schedule) => ({
   cron: schedule?.cron ?? '',
   zone: schedule?.zone ?? own(),
   at: local(schedule?.at),
-  // A schedule with an address has a queue of its own, which knows the address.
+  // A webhook schedule has a dedicated queue, whose consumer holds the URL.
   to: schedule?.queue === `schedule/${schedule?.name}` ? 'url' : 'queue',
   queue: schedule?.queue ?? '',
   url: '',
@@ -66,11 +66,11 @@ const formOf = (schedule) => ({
 });
 
 /**
- * As the API takes it; numbers in the body stay as they were typed.
+ * Serializes the form as a request body. Numbers in the message body keep their exact text.
  * @param {ReturnType<typeof formOf>} form
  * @param {Schedule} [old]
  */
-function written(form, old) {
+function serialize(form, old) {
   const once = form.at && !Number.isNaN(Date.parse(form.at)) ? new Date(form.at).toISOString() : form.at;
   const rest = {
     ...(form.kind === 'once' ? { at: once } : { cron: form.cron, zone: form.zone }),
@@ -95,20 +95,20 @@ export function ScheduleForm({ schedule, close }) {
   });
   useEffect(() => {
     if (form.to !== 'url' || !schedule) return;
-    const found = ask('GET', at`/queues/${schedule.queue}`);
+    const found = request('GET', at`/queues/${schedule.queue}`);
     found.then(({ consumer }) => set({ url: consumer?.url ?? '' }), (error) => setProblem(problemOf(error)));
   }, []);
   const save = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      // Nobody else's is replaced by mistake.
+      // Creating a schedule must not overwrite an existing one.
       const headers = /** @type {Record<string, string>} */ (schedule ? {} : { 'if-none-match': '*' });
-      const said = await ask('PUT', at`/schedules/${form.name}`, { text: written(form, schedule), headers });
-      // Its queue was made before, perhaps by a request whose answer was lost.
-      const isKept = !schedule && form.to === 'url' && !said.secret;
-      const kept = isKept ? `. The secret is unchanged; use “Rotate secret…” in the settings of ${said.queue} to replace it` : '';
-      say(`${schedule ? 'Updated' : 'Created'} ${form.name}${kept}`);
-      if (said.secret) setSecret(said.secret);
+      const response = await request('PUT', at`/schedules/${form.name}`, { text: serialize(form, schedule), headers });
+      // No secret means that the schedule's queue already existed, perhaps from a request whose response was lost.
+      const isKept = !schedule && form.to === 'url' && !response.secret;
+      const kept = isKept ? `. The secret is unchanged; use “Rotate secret…” in the settings of ${response.queue} to replace it` : '';
+      notify(`${schedule ? 'Updated' : 'Created'} ${form.name}${kept}`);
+      if (response.secret) setSecret(response.secret);
       else close();
     } catch (error) {
       setProblem(problemOf(error));
@@ -116,9 +116,9 @@ export function ScheduleForm({ schedule, close }) {
   };
   const makeQueue = async () => {
     try {
-      await ask('PUT', at`/queues/${form.queue}`, { json: {}, headers: { 'if-none-match': '*' } });
+      await request('PUT', at`/queues/${form.queue}`, { json: {}, headers: { 'if-none-match': '*' } });
       setProblem(undefined);
-      say(`Created ${form.queue}. Now save the schedule.`);
+      notify(`Created ${form.queue}. Now save the schedule.`);
     } catch (error) {
       setProblem(problemOf(error));
     }
@@ -169,23 +169,23 @@ export function ScheduleForm({ schedule, close }) {
   <//>`;
 }
 
-/** When it would send, as the node says. @param {{form: ReturnType<typeof formOf>}} props */
+/** Shows the next runs, as the node computes them. @param {{form: ReturnType<typeof formOf>}} props */
 function Preview({ form }) {
-  const [said, setSaid] = useState(/** @type {{next?: string[], problem?: import('../api.js').Problem}} */ ({}));
+  const [response, setResponse] = useState(/** @type {{next?: string[], problem?: import('../api.js').Problem}} */ ({}));
   const { kind, cron, zone, at: once } = form;
   const isEmpty = kind === 'once' ? !once : !cron.trim();
   useEffect(() => {
     if (isEmpty) {
-      setSaid({});
+      setResponse({});
       return undefined;
     }
     const stop = new AbortController();
     const timer = setTimeout(() => {
-      // Only its times are asked for, so its name and its queue need not be there yet.
-      const text = written({ ...form, to: 'queue', queue: 'default', body: '' });
-      const asked = ask('PUT', '/schedules/preview?dry_run=true', { text, signal: stop.signal });
-      asked.then(setSaid, (error) => !stop.signal.aborted && setSaid({ problem: problemOf(error) }));
-    }, TYPES_MS);
+      // Only the run times matter, so placeholders stand in for the name and the queue.
+      const text = serialize({ ...form, to: 'queue', queue: 'default', body: '' });
+      const pending = request('PUT', '/schedules/preview?dry_run=true', { text, signal: stop.signal });
+      pending.then(setResponse, (error) => !stop.signal.aborted && setResponse({ problem: problemOf(error) }));
+    }, DEBOUNCE_MS);
     return () => {
       clearTimeout(timer);
       stop.abort();
@@ -193,7 +193,7 @@ function Preview({ form }) {
   }, [kind, cron, zone, once]);
   return html`<div class="preview" role="status">
     ${isEmpty && html`<small>The next runs will appear here.</small>`}
-    ${!isEmpty && said.problem && html`<span class="error">${said.problem.detail || said.problem.title}</span>`}
-    ${!isEmpty && said.next && html`Next: <${Next} times=${said.next} zone=${kind === 'once' ? undefined : zone} />`}
+    ${!isEmpty && response.problem && html`<span class="error">${response.problem.detail || response.problem.title}</span>`}
+    ${!isEmpty && response.next && html`Next: <${Next} times=${response.next} zone=${kind === 'once' ? undefined : zone} />`}
   </div>`;
 }

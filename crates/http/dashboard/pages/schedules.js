@@ -1,27 +1,27 @@
-// Messages that the cluster sends at times.
+// The list of cron and one-time schedules.
 
-import { ask, at, problemOf } from '../api.js';
+import { request, at, problemOf } from '../api.js';
 import { inWords } from '../cron.js';
 import { useLive } from '../live.js';
-import { Act, Command, Dialog, Fault, Missing, Moment, say } from '../parts.js';
+import { Act, Command, Dialog, Fault, Missing, Moment, notify } from '../parts.js';
 import { route, to } from '../route.js';
-import { several } from '../text.js';
+import { plural } from '../text.js';
 import { html, useState } from '../ui.js';
 import { Next, ScheduleForm, clock } from './schedule.js';
 
 /** @typedef {import('../types.js').Schedule} Schedule */
 
-/** What stands before the name of a queue that only a schedule has. */
-const OWN_QUEUE = 'schedule/';
+/** The name prefix of a webhook schedule's dedicated queue. */
+const WEBHOOK_QUEUE_PREFIX = 'schedule/';
 
 export function SchedulesPage() {
   const cursor = route.value.query.get('cursor') ?? '';
-  const asked = new URLSearchParams({ limit: '50', ...(cursor && { cursor }) });
+  const params = new URLSearchParams({ limit: '50', ...(cursor && { cursor }) });
   const [form, setForm] = useState(/** @type {{schedule?: Schedule} | undefined} */ (undefined));
   const [removed, setRemoved] = useState(/** @type {Schedule | undefined} */ (undefined));
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Schedules>} */ (ask('GET', `/schedules?${asked}`, { signal: stop, bodies: 3 })),
-    asked.toString(),
+    (stop) => /** @type {Promise<import('../types.js').Schedules>} */ (request('GET', `/schedules?${params}`, { signal: stop, bodies: 3 })),
+    params.toString(),
   );
   const close = () => {
     setForm(undefined);
@@ -62,17 +62,17 @@ export function SchedulesPage() {
 /** @param {{schedule: Schedule, again: () => void, edit: () => void, remove: () => void}} props */
 function Row({ schedule, again, edit, remove }) {
   const { name, queue, paused, next } = schedule;
-  const tell = async (/** @type {string} */ verb, /** @type {(said: any) => string} */ what) => {
+  const post = async (/** @type {string} */ verb, /** @type {(response: any) => string} */ what) => {
     try {
-      say(what(await ask('POST', `${at`/schedules/${name}`}/${verb}`)));
+      notify(what(await request('POST', `${at`/schedules/${name}`}/${verb}`)));
     } catch (error) {
-      say(`${problemOf(error).title}. ${problemOf(error).detail}`);
+      notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
     }
     again();
   };
-  const run = () => tell('run', ({ id }) => (id ? `Sent ${id} to ${queue}` : `Ran ${name}`));
-  const hold = () =>
-    paused ? tell('resume', () => `Resumed ${name}; runs that fell within the pause are skipped`) : tell('pause', () => `Paused ${name}`);
+  const run = () => post('run', ({ id }) => (id ? `Sent ${id} to ${queue}` : `Ran ${name}`));
+  const togglePause = () =>
+    paused ? post('resume', () => `Resumed ${name}; runs that fell within the pause are skipped`) : post('pause', () => `Paused ${name}`);
   /** @type {(text: string, does: () => void, more?: {hint?: string, kind?: string}) => any} */
   const button = (text, does, { hint, kind = '' } = {}) =>
     html`<${Act} kind=${`small ${kind}`} queue="*" does=${does} hint=${hint}>${text}<span class="hidden"> ${name}</span><//> `;
@@ -82,19 +82,19 @@ function Row({ schedule, again, edit, remove }) {
       <${Rule} schedule=${schedule} />
     </th>
     <td>
-      <span class="before">to </span><a href=${to(['queues', queue])}>${queue.startsWith(OWN_QUEUE) ? 'a webhook' : queue}</a>
+      <span class="before">to </span><a href=${to(['queues', queue])}>${queue.startsWith(WEBHOOK_QUEUE_PREFIX) ? 'a webhook' : queue}</a>
     </td>
     <td><${Next} times=${next} zone=${schedule.zone} empty=${paused ? 'none while paused' : 'none (finished)'} /></td>
     <td><span class="before">last: </span><${Last} schedule=${schedule} />
       ${schedule.error && html`<div><span class="tag warn">failing</span> ${schedule.error}</div>`}</td>
     <td class="actions">
-      ${button('Run now', run, { hint: 'Send the message now, without changing the schedule' })}${button(paused ? 'Resume' : 'Pause', hold)}
+      ${button('Run now', run, { hint: 'Send the message now, without changing the schedule' })}${button(paused ? 'Resume' : 'Pause', togglePause)}
       ${button('Edit…', edit)}${button('Remove…', remove, { kind: 'danger' })}
     </td>
   </tr>`;
 }
 
-/** When it sends, in words if there are some. @param {{schedule: Schedule}} props */
+/** Shows when a schedule runs, in English if possible. @param {{schedule: Schedule}} props */
 function Rule({ schedule: { cron, zone, at: once } }) {
   if (!cron) return html`<small>Once${once && `, ${clock(once)} local time`}</small>`;
   const words = inWords(cron);
@@ -104,7 +104,7 @@ function Rule({ schedule: { cron, zone, at: once } }) {
 /** @param {{schedule: Schedule}} props */
 function Last({ schedule: { last_at: when, last_status: status, last_missed: missed } }) {
   if (!when) return html`<span class="quiet">never</span>`;
-  const before = missed ? html` <span class="tag warn" title="The cluster had no majority, or the queue was full">${several(missed, 'earlier run')} missed</span>` : '';
+  const before = missed ? html` <span class="tag warn" title="The cluster had no majority, or the queue was full">${plural(missed, 'earlier run')} missed</span>` : '';
   return html`${status === 'skipped' ? html`<span class="tag warn" title="The cluster had no majority, or the queue was full">skipped</span>` : 'sent'} <${Moment} at=${when} />${before}`;
 }
 
@@ -123,8 +123,8 @@ function Remove({ schedule: { name, queue }, close }) {
   const remove = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      await ask('DELETE', at`/schedules/${name}`);
-      say(`Removed ${name}`);
+      await request('DELETE', at`/schedules/${name}`);
+      notify(`Removed ${name}`);
       close();
     } catch (error) {
       setProblem(problemOf(error));

@@ -1,11 +1,11 @@
 // Finds the messages of a queue in any state, including finished ones. The query is part of the URL.
 
-import { Empty, Fault, Moment, exactly } from '../parts.js';
+import { Empty, Fault, Moment, dateTime } from '../parts.js';
 import { go, route, to } from '../route.js';
-import { bytes, count, several } from '../text.js';
+import { bytes, count, plural } from '../text.js';
 import { html, useLayoutEffect, useRef } from '../ui.js';
 import { preview } from './body.js';
-import { Fate, StateTag, Tags } from './messages.js';
+import { StateDetails, StateTag, Tags } from './messages.js';
 import { useSearch } from './scan.js';
 
 /** @typedef {import('../types.js').Cluster} Cluster */
@@ -30,8 +30,8 @@ export function SearchPage({ name, cluster }) {
       : found && html`<${Empty}><strong>${nothing}</strong> <${Coverage} name=${name} history=${found.history} /><//>`}
     <p class="pages" role="status">
       ${isRunning && html`<span>Searching…</span>`}
-      ${found && html`<span>${count(found.messages.length)} found, ${several(found.examined, 'record')} scanned</span>`}
-      ${found?.without_body ? html`<span>${several(found.without_body, 'message')} not searched, because the body was not kept</span>` : ''}
+      ${found && html`<span>${count(found.messages.length)} found, ${plural(found.examined, 'record')} scanned</span>`}
+      ${found?.without_body ? html`<span>${plural(found.without_body, 'message')} not searched, because the body was not kept</span>` : ''}
       ${found?.next && !isRunning && !problem && html`<button type="button" onClick=${resume}>Continue search</button>`}
     </p>`;
 }
@@ -71,7 +71,7 @@ function Form({ query, search }) {
  */
 function Coverage({ name, history: { complete_since: since, suspended } }) {
   if (suspended) return 'History is suspended for lack of disk space, so finished messages are not being kept.';
-  if (since) return `History is complete since ${exactly(since)}. Messages that finished earlier may be missing.`;
+  if (since) return `History is complete since ${dateTime(since)}. Messages that finished earlier may be missing.`;
   return html`${name} keeps no history, so finished messages cannot be found. <a href=${to(['queues', name, 'settings'])}>Turn on history</a>`;
 }
 
@@ -89,7 +89,7 @@ function Results({ name, messages, cluster }) {
           </th>
           <td class="state"><${StateTag} message=${message} /></td>
           <td class="sent"><${Moment} at=${message.sent_at} /></td>
-          <td><${Fate} message=${message} cluster=${cluster} /></td>
+          <td><${StateDetails} message=${message} cluster=${cluster} /></td>
         </tr>`,
       )}
     </tbody>

@@ -1,8 +1,8 @@
-// A message written by hand, or another one like an old one.
+// The dialog that sends a message, optionally prefilled from an existing one.
 
-import { ask, at, idempotencyKey, problemOf } from '../api.js';
+import { request, at, idempotencyKey, problemOf } from '../api.js';
 import { isJson, spread } from '../json.js';
-import { Dialog, Fault, Field, say } from '../parts.js';
+import { Dialog, Fault, Field, notify } from '../parts.js';
 import { html, useState } from '../ui.js';
 
 /** @param {{name: string, close: () => void, like?: import('../types.js').Message}} props */
@@ -21,15 +21,15 @@ export function Send({ name, close, like }) {
       ...(key && { key }),
       ...(labels.trim() && { labels: Object.fromEntries(labels.trim().split('\n').map(named)) }),
     };
-    // Numbers stay as they were typed.
+    // The body is inserted as text, so that large numbers are not rounded.
     const json = isJson(body) ? body : JSON.stringify(body);
     const text = `{${[`"body":${json}`, JSON.stringify(rest).slice(1, -1)].filter(Boolean).join(',')}}`;
-    // After a lost answer the same message is sent once, not twice.
+    // An unchanged message reuses its idempotency key, so that a retry after a lost response sends no duplicate.
     const again = repeat.text === text ? repeat : { text, key: idempotencyKey() };
     setRepeat(again);
     try {
-      const said = await ask('POST', at`/queues/${name}/messages`, { text, headers: { 'idempotency-key': again.key } });
-      say(`Sent ${said.messages[0].id} to ${name}`);
+      const response = await request('POST', at`/queues/${name}/messages`, { text, headers: { 'idempotency-key': again.key } });
+      notify(`Sent ${response.messages[0].id} to ${name}`);
       close();
     } catch (error) {
       setProblem(problemOf(error));

@@ -1,8 +1,8 @@
-// The settings of a queue, changed in place. Only what was changed is sent, and only if nobody else was quicker.
+// The settings form of a queue. It sends only the changed fields, with If-Match to detect concurrent edits.
 
-import { ask, at, problemOf } from '../api.js';
-import { Act, Dialog, Fault, Field, say } from '../parts.js';
-import { bytes, several, span } from '../text.js';
+import { request, at, problemOf } from '../api.js';
+import { Act, Dialog, Fault, Field, notify } from '../parts.js';
+import { bytes, plural, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { ConsumerSettings } from './consumer.js';
 
@@ -10,7 +10,7 @@ import { ConsumerSettings } from './consumer.js';
 /** @typedef {import('../types.js').Queue} Queue */
 
 /**
- * Every input has a text, or a tick. Empty means that there is no such bound.
+ * The value of each text input or checkbox. An empty string means that the setting is unset.
  * @typedef {Record<string, string | boolean>} Form
  */
 
@@ -35,7 +35,7 @@ const HISTORY_BYTES_DEFAULT = 2 ** 30;
 const TEXTS = new Set(['dead_letter_queue', 'exhausted']);
 
 /**
- * What was changed, as the API takes it.
+ * Returns the names of the changed fields, and the PATCH body for them.
  * @param {Form} from
  * @param {Form} to
  */
@@ -68,8 +68,8 @@ function Plain({ name, again }) {
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
   const make = async (/** @type {object} */ json) => {
     try {
-      await ask('PUT', at`/queues/${name}`, { json, headers: { 'if-none-match': '*' } });
-      say(`Converted ${name} to a queue`);
+      await request('PUT', at`/queues/${name}`, { json, headers: { 'if-none-match': '*' } });
+      notify(`Converted ${name} to a queue`);
       again();
     } catch (error) {
       setProblem(problemOf(error));
@@ -80,7 +80,7 @@ function Plain({ name, again }) {
     <p>Converting it to a managed queue keeps its jobs and workers. You can change the settings at any time.</p>
     <ul class="choices">
       <li><${Act} kind="first" does=${() => make({})}>Convert with retries<//>
-        <span>Released and timed-out jobs are retried with exponential backoff. After ${several(4, 'failure')}, a job is buried.</span></li>
+        <span>Released and timed-out jobs are retried with exponential backoff. After ${plural(4, 'failure')}, a job is buried.</span></li>
       <li><${Act} does=${() => make({ max_retries: null, retry_delay_s: 0 })}>Convert for statistics only<//>
         <span>Jobs behave as in beanstalkd. The tube records statistics and accepts messages over HTTP.</span></li>
     </ul>
@@ -113,14 +113,14 @@ function Managed({ name, version, settings, again }) {
       setLoss(warning);
       if (warning) return;
       const headers = { 'if-match': `"${base.version}"` };
-      const said = /** @type {Queue} */ (await ask('PATCH', at`/queues/${name}`, { json, headers }));
-      if (said.settings) {
-        const fresh = formOf(said.settings);
-        setBase({ version: said.version ?? 0, form: fresh });
+      const response = /** @type {Queue} */ (await request('PATCH', at`/queues/${name}`, { json, headers }));
+      if (response.settings) {
+        const fresh = formOf(response.settings);
+        setBase({ version: response.version ?? 0, form: fresh });
         setForm(fresh);
       }
       setProblem(undefined);
-      say(`Updated ${several(changed.length, 'setting')} of ${name}`);
+      notify(`Updated ${plural(changed.length, 'setting')} of ${name}`);
     } catch (error) {
       setProblem(problemOf(error));
     }
@@ -129,9 +129,9 @@ function Managed({ name, version, settings, again }) {
   const makeQueue = async () => {
     const other = String(form.dead_letter_queue);
     try {
-      await ask('PUT', at`/queues/${other}`, { json: {}, headers: { 'if-none-match': '*' } });
+      await request('PUT', at`/queues/${other}`, { json: {}, headers: { 'if-none-match': '*' } });
       setProblem(undefined);
-      say(`Created ${other}. Now save the settings.`);
+      notify(`Created ${other}. Now save the settings.`);
     } catch (error) {
       setProblem(problemOf(error));
     }
@@ -153,7 +153,7 @@ function Managed({ name, version, settings, again }) {
       <legend>Retries</legend>
       <div class="fields">
         ${number('max_retries', 'Maximum retries', 'Leave empty for unlimited.', 0)}
-        ${number('retry_delay_s', 'Initial backoff, in seconds', waits(form), 0, true)}
+        ${number('retry_delay_s', 'Initial backoff, in seconds', retryDelays(form), 0, true)}
         ${number('retry_delay_max_s', 'Maximum backoff, in seconds', span(Number(form.retry_delay_max_s)), 0, true)}
         <${Field} label="Dead-letter queue" hint="Receives messages that exhaust their retries. Optional.">
           <input name="dead_letter_queue" class=${mark('dead_letter_queue')} maxlength="200" value=${text('dead_letter_queue')}
@@ -220,15 +220,15 @@ function Managed({ name, version, settings, again }) {
 }
 
 /**
- * What a retention would discard; empty if nothing.
+ * Describes the messages that a retention period would discard; empty if there are none.
  * @param {string} name
  * @param {number} seconds
  */
 async function retentionWarning(name, seconds) {
   const start = `A retention of ${span(seconds)} discards`;
   try {
-    const { discards, discards_soon: soon } = await ask('POST', at`/queues/${name}/preview`, { json: { settings: { retention_s: seconds } } });
-    const parts = [discards && `${several(discards, 'message')} now`, soon && `${several(soon, 'message')} within a minute unless delivered`];
+    const { discards, discards_soon: soon } = await request('POST', at`/queues/${name}/preview`, { json: { settings: { retention_s: seconds } } });
+    const parts = [discards && `${plural(discards, 'message')} now`, soon && `${plural(soon, 'message')} within a minute unless delivered`];
     return discards || soon ? `${start} ${parts.filter(Boolean).join(', and ')}.` : '';
   } catch (error) {
     // During an upgrade, the queue's group may not have this route yet.
@@ -270,10 +270,10 @@ function droppingWarning(from, to) {
 }
 
 /** @param {{count: number}} props */
-const Save = ({ count }) => html`<button class="first" disabled=${count === 0}>${count ? `Save ${several(count, 'change')}` : 'No changes'}</button>`;
+const Save = ({ count }) => html`<button class="first" disabled=${count === 0}>${count ? `Save ${plural(count, 'change')}` : 'No changes'}</button>`;
 
-/** The first waits, as they will be. @param {Form} form */
-function waits(form) {
+/** Describes the first retry delays. @param {Form} form */
+function retryDelays(form) {
   const [first, longest] = [Number(form.retry_delay_s), Number(form.retry_delay_max_s)];
   const retries = form.max_retries === '' ? Infinity : Number(form.max_retries);
   if (retries === 0) return 'Failed messages are not retried.';

@@ -1,6 +1,6 @@
 // Whether queues are delivering, and if not, why.
 
-import { ask } from '../api.js';
+import { request } from '../api.js';
 import { useLive } from '../live.js';
 import { to } from '../route.js';
 import { html } from '../ui.js';
@@ -32,7 +32,7 @@ export function StatusTag({ status }) {
 export function Attention({ prefix }) {
   const query = new URLSearchParams({ needs_attention: 'true', sort: 'oldest', limit: String(SHOWN + 1), prefix });
   const { data } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Queues>} */ (ask('GET', `/queues?${query}`, { signal: stop })),
+    (stop) => /** @type {Promise<import('../types.js').Queues>} */ (request('GET', `/queues?${query}`, { signal: stop })),
     prefix,
   );
   if (!data?.queues.length && !data?.silent_groups) return null;

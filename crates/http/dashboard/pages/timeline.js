@@ -1,8 +1,8 @@
 // The attempts of a message and its moves between queues, in order.
 
-import { exactly } from '../parts.js';
-import { useSome } from '../some.js';
-import { millis, several } from '../text.js';
+import { dateTime } from '../parts.js';
+import { useShowMore } from '../some.js';
+import { millis, plural } from '../text.js';
 import { html } from '../ui.js';
 import { Since, outcome } from './messages.js';
 import { describe, holder } from './worker.js';
@@ -42,7 +42,7 @@ export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1)
 
 /** @param {{timeline: Timeline, cluster?: Cluster}} props */
 export function TimelineTable({ timeline, cluster }) {
-  const [steps, more] = useSome(stepsOf(timeline, cluster), 100);
+  const [steps, more] = useShowMore(stepsOf(timeline, cluster), 100);
   const missing = timeline.missing_attempts;
   if (steps.length === 0) return null;
   return html`<section aria-label="Timeline">
@@ -56,7 +56,7 @@ export function TimelineTable({ timeline, cluster }) {
       </thead>
       <tbody>${steps.map((step) => html`<${Row} step=${step} />`)}</tbody>
     </table>
-    <p class="pages">${more}${missing > 0 && html`<span>History has no record of ${several(missing, 'attempt')}.</span>`}</p>
+    <p class="pages">${more}${missing > 0 && html`<span>History has no record of ${plural(missing, 'attempt')}.</span>`}</p>
   </section>`;
 }
 
@@ -68,7 +68,7 @@ function Row({ step: { at, what, queue, took, worker, status, error } }) {
     content ? html`<td class=${kind}><span class="before">${before}</span>${content}</td>` : html`<td class="nothing"></td>`;
   return html`<tr>
     <th scope="row">${what}</th>
-    <td><time datetime=${at}>${exactly(at)}</time></td>
+    <td><time datetime=${at}>${dateTime(at)}</time></td>
     ${cell(queue, 'in ')}${cell(took, 'for ', 'number')}${cell(worker, 'by ')}
     ${cell((code || error) && html`${code}<span class="error">${error}</span>`, '')}
   </tr>`;

@@ -1,9 +1,9 @@
-// How a worker is named on every page.
+// Formats worker names.
 
 /** @typedef {import('../types.js').Worker} Worker */
 
 /**
- * `mailer-1 at 10.0.0.5`
+ * Returns a name such as `mailer-1 at 10.0.0.5`.
  * @param {Worker} worker
  */
 export function workerName({ protocol, address, name }) {
@@ -13,13 +13,13 @@ export function workerName({ protocol, address, name }) {
 }
 
 /**
- * The same with its token, which tells apart unnamed workers on one host.
+ * Adds the token to the name, which distinguishes unnamed workers on one host.
  * @param {Worker} worker
  */
 export const describe = (worker) => workerName(worker) + (worker.token ? ` (token ${worker.token})` : '');
 
 /**
- * Who has a message. Below feature level 3, the cluster records only the connection.
+ * Names the worker that holds a message. Below feature level 3, the cluster records only the connection.
  * @param {import('../types.js').Message} message
  * @param {import('../types.js').Cluster} [cluster]
  */

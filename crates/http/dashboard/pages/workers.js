@@ -1,8 +1,8 @@
 // The workers that hold or await messages, of one queue or of all.
 
-import { ask } from '../api.js';
+import { request } from '../api.js';
 import { useLive } from '../live.js';
-import { Empty, Fault, Missing, exactly } from '../parts.js';
+import { Empty, Fault, Missing, dateTime } from '../parts.js';
 import { to } from '../route.js';
 import { DASH, count, millis } from '../text.js';
 import { html } from '../ui.js';
@@ -16,7 +16,7 @@ const PROTOCOLS = { beanstalk: 'beanstalkd', http: 'HTTP', websocket: 'WebSocket
 export function WorkersPage({ queue }) {
   const path = queue ? `/workers?${new URLSearchParams({ queue })}` : '/workers';
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Workers>} */ (ask('GET', path, { signal: stop })),
+    (stop) => /** @type {Promise<import('../types.js').Workers>} */ (request('GET', path, { signal: stop })),
     path,
   );
   const workers = data?.workers ?? [];
@@ -49,7 +49,7 @@ function Row({ active: { worker, queues, waiting, in_flight: inFlight, messages 
     <td class=${inFlight ? '' : 'nothing'}>
       ${shown.map(
         ({ id, queue, since, running_ms: running }) => html`<div key=${id}>
-          <a href=${to(['queues', queue, 'messages', id])}>${id}</a> for <time datetime=${since} title=${exactly(since)}>${millis(running)}</time>
+          <a href=${to(['queues', queue, 'messages', id])}>${id}</a> for <time datetime=${since} title=${dateTime(since)}>${millis(running)}</time>
         </div>`,
       )}
       ${inFlight > shown.length && html`<small>and ${count(inFlight - shown.length)} more</small>`}
