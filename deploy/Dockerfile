@@ -1,9 +1,10 @@
-# The image of Trellis: the program, the libraries it needs, no shell, no root.
+# The Trellis image contains the binary and its libraries. It has no shell and does not run as root.
 #
 #   docker build -f deploy/Dockerfile -t trellis .                           from source
-#   docker build -f deploy/Dockerfile -t trellis --build-context build=DIR . with the program DIR/trellis, in seconds
+#   docker build -f deploy/Dockerfile -t trellis --build-context build=DIR . from the binary DIR/trellis, in seconds
 #
-# podman and buildah take the same words, and want `--format docker` beside for the health check. What is built outside has to run with Debian 12's C library (2.36).
+# podman and buildah take the same arguments, but need `--format docker` to keep the health check. A prebuilt binary must run
+# with Debian 12's C library (glibc 2.36).
 
 FROM docker.io/library/rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends g++ libclang-dev make
@@ -13,7 +14,7 @@ COPY . .
 RUN --mount=type=cache,target=/cache \
     server=$(BUILD_CACHE=/cache sh tests/scripts/server.sh release) && install -D --strip "$server" /trellis
 
-# The C and C++ libraries, certificates, and a user called nonroot (65532).
+# This base image provides the C and C++ libraries, CA certificates, and the user nonroot (65532).
 FROM gcr.io/distroless/cc-debian12:nonroot
 ARG VERSION=0.3.0
 ARG REVISION=unknown
@@ -25,10 +26,10 @@ LABEL org.opencontainers.image.title="trellis" \
 COPY --from=build /trellis /trellis
 COPY deploy/image /
 USER 65532:65532
-# Made for that user, so that a fresh volume there is writable.
+# WORKDIR creates the directory for that user, so that a new volume mounted there is writable.
 WORKDIR /var/lib/trellis
 EXPOSE 11300 11301 11302
-# A node that catches up or waits for a majority is not ready, and no reason to start it again.
+# A node is unhealthy while it catches up or waits for a majority. Do not restart it for that reason.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["/trellis", "health"]
 ENTRYPOINT ["/trellis"]
 CMD ["serve", "--config", "/etc/trellis/trellis.toml"]

@@ -1,8 +1,9 @@
-# Three nodes and a balancer on one machine:
+# Three nodes and a load balancer on one machine:
 #
 #   docker compose -f deploy/compose/compose.yaml up --detach --wait
 #
-# Clients connect to port 11300, HTTP clients to 11303. For trying things out, and for tests of your own: all three share one machine, and die with it.
+# beanstalkd clients connect to port 11300, HTTP clients to 11303. Use this for evaluation and tests only: if the machine fails,
+# all three nodes fail.
 name: trellis
 
 x-node: &node
@@ -19,9 +20,9 @@ x-node: &node
 
 x-settings: &settings
   TRELLIS_PEER_LISTEN: 0.0.0.0:11301
-  # Whoever has a shell in a container may change the cluster, and nobody else.
+  # Changing the cluster requires a shell in one of the containers.
   TRELLIS_ADMIN_AUTH: remote
-  # The HTTP API of managed queues. Like beanstalkd's protocol it asks nobody for a log-in.
+  # The HTTP API for managed queues. Like the beanstalkd protocol, it requires no authentication here.
   TRELLIS_API_LISTEN: 0.0.0.0:11303
   TRELLIS_API_AUTH: none
   TRELLIS_API_HOSTS: balancer,trellis-0,trellis-1,trellis-2
@@ -50,7 +51,7 @@ services:
       trellis-0: {condition: service_healthy}
       trellis-1: {condition: service_healthy}
       trellis-2: {condition: service_healthy}
-    # On this machine only: neither has a log-in.
+    # Published on loopback only, because neither port requires authentication.
     ports: ["127.0.0.1:${TRELLIS_PORT:-11300}:11300", "127.0.0.1:${TRELLIS_API_PORT:-11303}:11303"]
     volumes: ["./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
 

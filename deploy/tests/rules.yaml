@@ -1,6 +1,6 @@
 # promtool test rules deploy/tests/rules.yaml
 #
-# Three nodes a, b and c, of which a leads. Each test breaks one thing, and names all that fires then.
+# The cluster has the nodes a, b and c, and a is the leader. Each test injects a fault and lists all alerts that must fire.
 rule_files: [../chart/trellis/files/rules.yaml]
 evaluation_interval: 15s
 
@@ -18,7 +18,7 @@ tests:
       - {series: 'trellis_raft_voters{job="q", instance="a"}', values: 3x480}
       - {series: 'trellis_peer_present{job="q", instance="a", peer="b"}', values: 1x480}
       - {series: 'trellis_peer_present{job="q", instance="a", peer="c"}', values: 1x480}
-      # A follower's view does not count.
+      # The alerts ignore what a follower reports about its peers.
       - {series: 'trellis_peer_present{job="q", instance="b", peer="c"}', values: 0x480}
       - {series: 'trellis_storage_disk_free_bytes{job="q", instance="a"}', values: 500x480}
       - {series: 'trellis_storage_disk_total_bytes{job="q", instance="a"}', values: 1000x480}
@@ -97,7 +97,7 @@ tests:
       - {series: 'trellis_log_sync_seconds_bucket{job="q", instance="a", le="+Inf"}', values: 0+100x480}
       - {series: 'trellis_storage_disk_free_bytes{job="q", instance="a"}', values: 190x480}
       - {series: 'trellis_storage_disk_total_bytes{job="q", instance="a"}', values: 1000x480}
-      # Half full, and full in an hour.
+      # More than 20% stays free, but the trend fills the disk within four hours.
       - {series: 'trellis_storage_disk_free_bytes{job="q", instance="b"}', values: 900-1x480}
       - {series: 'trellis_storage_disk_total_bytes{job="q", instance="b"}', values: 1000x480}
       - {series: 'trellis_puts_refused{job="q", instance="a"}', values: 1x480}
@@ -120,7 +120,7 @@ tests:
       - {series: 'trellis_build_info{job="q", instance="b", version="2"}', values: 1x480}
       - {series: 'trellis_quarantined{job="q", instance="a"}', values: 1x480}
       - {series: 'trellis_digest_mismatches_total{job="q", instance="b"}', values: 1x480}
-      # The tests begin in 1970: six days are left, and eight.
+      # Test time starts at the Unix epoch, so these certificates expire in six and eight days.
       - {series: 'trellis_tls_certificate_end_seconds{job="q", instance="a", port="peers"}', values: 518400x480}
       - {series: 'trellis_tls_certificate_end_seconds{job="q", instance="b", port="peers"}', values: 700000x480}
       - {series: 'trellis_raft_term{job="q", instance="a"}', values: 0+1x480}
