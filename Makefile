@@ -22,7 +22,7 @@ PROFILE =
 server = server=$$(sh tests/scripts/server.sh $(1)) || exit; . tests/scripts/cache.sh;
 # All long suites test the same build of the server.
 SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
-# $(call driver,NAME) builds a program that runs a long suite. It is built apart from the server, whose features it would change.
+# $(call driver,NAME) builds a program that runs a long suite. Building it together with the server would change the server's features.
 driver = $(CARGO) build --profile fast --package $(1) --bin $(1)
 
 .PHONY: help run test test-compat test-upgrade test-faults nightly check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check api-check memory-check sqs-check bench-sqs
@@ -121,7 +121,7 @@ test:
 test-compat test-upgrade test-faults:
 	@$(MAKE) --no-print-directory test TIERS=$(@:test-%=%)
 
-# One suite at a time, because several measure rates. A failed suite does not keep the others from running.
+# Runs one suite at a time, because several measure rates. A failed suite does not stop the others.
 nightly:
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going TIERS=nightly \
 		test model sim chaos disks soak memory-check api-check sqs-check seeded-bugs
@@ -215,7 +215,7 @@ bench-history: build
 	@$(INSTALL) memory
 	@. tests/scripts/cache.sh; python3 -B tests/memory/history.py "$$CARGO_TARGET_DIR/release/trellis" "$$CARGO_TARGET_DIR/release/trellis-bench" $(BASELINE)
 
-# SECONDS and ROUNDS are passed on only if the user set them, because the benchmark has its own defaults.
+# SECONDS and ROUNDS are forwarded only if the user set them, because the benchmark has its own defaults.
 asked = $(if $(filter command environment,$(firstword $(origin $(1)))),$($(1)))
 PEERS_KNOBS = $(if $(PEERS),--peers "$(PEERS)") $(if $(LOADS),--loads "$(LOADS)") $(if $(CONNECTIONS),--connections "$(CONNECTIONS)") \
 	$(if $(DEPTH),--depth $(DEPTH)) $(if $(BYTES),--body-bytes $(BYTES)) $(if $(FULL),--full) \
