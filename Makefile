@@ -247,7 +247,7 @@ bench-micro:
 soak:
 	@$(INSTALL) faults
 	@$(SUITE_SERVER) export TRELLIS_BIN="$$server" TRELLIS_ROUNDS=$(ROUNDS) TRELLIS_MESSAGES=100000; \
-		$(CARGO) test --profile fast --package trellis-tests --test api --test cluster -- --nocapture --test-threads 1 failover:: silence:: leases:: && \
+		$(CARGO) test --profile fast --package trellis-tests --test api --test cluster -- --nocapture --test-threads 1 failover:: partition:: leases:: && \
 		$(CARGO) test --profile fast --package trellis-tests --test long -- --nocapture --test-threads 1
 	@$(CARGO) test --profile fast --package trellis-node --test idle_hour
 

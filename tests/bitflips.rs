@@ -13,16 +13,16 @@ use std::{
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
-use trellis_store::tamper::change_a_priority;
+use trellis_store::tamper::corrupt_job_priority;
 use trellis_testkit::process::{Cluster, trellis_binary};
 use trellis_tests::{Client, Load, Roles, get, rounds, status};
 use trellis_types::{JobId, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 /// What a file is, and whether a path in a node's folder is that of such a file.
-type Kind = (&'static str, fn(&str) -> bool);
+type FileKind = (&'static str, fn(&str) -> bool);
 
-const KINDS: [Kind; 9] = [
+const FILE_KINDS: [FileKind; 9] = [
     ("log", |path| path.starts_with("log/")),
     ("state: table", |path| {
         path.starts_with("state/") && path.ends_with(".sst")
@@ -47,15 +47,18 @@ const KINDS: [Kind; 9] = [
 ];
 
 /// Longer than forming, a node lease, and catching up on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(150);
+const TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Looks until it finds.
-fn patiently<T>(what: &str, mut look: impl FnMut() -> Result<T, String>) -> T {
-    let until = Instant::now() + PATIENCE;
+fn wait_until<T>(description: &str, mut poll: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match look() {
-            Ok(found) => return found,
-            Err(seen) => assert!(Instant::now() < until, "no {what}; last seen: {seen}"),
+        match poll() {
+            Ok(value) => return value,
+            Err(last_error) => assert!(
+                Instant::now() < deadline,
+                "no {description}; last error: {last_error}"
+            ),
         }
         thread::sleep(Duration::from_millis(50));
     }
@@ -65,41 +68,41 @@ fn patiently<T>(what: &str, mut look: impl FnMut() -> Result<T, String>) -> T {
 struct FilledCluster {
     cluster: Cluster,
     binary: PathBuf,
-    kept: BTreeMap<JobId, String>,
+    jobs: BTreeMap<JobId, String>,
 }
 
 impl FilledCluster {
     fn new() -> Self {
         let binary = trellis_binary().expect("the binary was built");
-        let cluster = Cluster::start_reviving(&binary, 3).expect("a cluster");
-        let tube = TubeName::parse(b"kept").expect("a good name");
-        let mut client = Client::at_tube(cluster.address(0), &tube).expect("a client");
-        let mut kept = BTreeMap::new();
+        let cluster = Cluster::start_with_auto_restart(&binary, 3).expect("a cluster");
+        let tube = TubeName::parse(b"kept").expect("a valid name");
+        let mut client = Client::for_tube(cluster.address(0), &tube).expect("a client");
+        let mut jobs = BTreeMap::new();
         for number in 0..40 {
             // Some go to blob files.
             let body = format!("{number} ").repeat(if number % 2 == 0 { 3 } else { 3_000 });
-            kept.insert(client.put(&body, 0).expect("a put"), body);
+            jobs.insert(client.put(&body, 0).expect("a put"), body);
         }
         let filled = Self {
             cluster,
             binary,
-            kept,
+            jobs,
         };
-        filled.snapshots();
+        filled.take_snapshots();
         filled
     }
 
-    fn folder(&self, node: u16) -> PathBuf {
+    fn data_dir(&self, node: u16) -> PathBuf {
         self.cluster.data_dir().join(format!("node-{node}"))
     }
 
     /// kill -9; returns when nobody answers any more. `trellis local` starts it again after three seconds.
     fn kill(&self, node: u16) {
-        self.cluster.kill(node).expect("it lived");
-        patiently("end of the process", || {
+        self.cluster.kill(node).expect("the node was running");
+        wait_until("end of the process", || {
             match status(self.cluster.admin_address(node)) {
                 Err(_) => Ok(()),
-                Ok(seen) => Err(seen.to_string()),
+                Ok(state) => Err(state.to_string()),
             }
         });
     }
@@ -116,149 +119,156 @@ impl FilledCluster {
     }
 
     /// One on every node, so that state and snapshots have files.
-    fn snapshots(&self) {
+    fn take_snapshots(&self) {
         for node in 0..3 {
-            patiently("snapshot", || {
+            wait_until("snapshot", || {
                 let before =
-                    status(self.cluster.admin_address(node)).map_err(|it| it.to_string())?;
+                    status(self.cluster.admin_address(node)).map_err(|error| error.to_string())?;
                 self.trellis(&["snapshot", "--addr", &self.url(node)]);
-                let seen = status(self.cluster.admin_address(node)).map_err(|it| it.to_string())?;
-                match (seen["snapshot"].as_u64(), before["applied"].as_u64()) {
+                let state =
+                    status(self.cluster.admin_address(node)).map_err(|error| error.to_string())?;
+                match (state["snapshot"].as_u64(), before["applied"].as_u64()) {
                     (Some(snapshot), Some(applied)) if snapshot >= applied => Ok(()),
-                    _ => Err(seen.to_string()),
+                    _ => Err(state.to_string()),
                 }
             });
         }
     }
 
     /// Whether all jobs that stay are what they were, asked of `node`.
-    fn shows_all(&self, node: u16) -> io::Result<()> {
+    fn check_jobs(&self, node: u16) -> io::Result<()> {
         let mut client = Client::connect(self.cluster.address(node))?;
-        for (job, body) in &self.kept {
-            match client.ask(&Request::Peek(*job))? {
+        for (job, body) in &self.jobs {
+            match client.request(&Request::Peek(*job))? {
                 Reply::Found {
                     job: id,
-                    body: found,
+                    body: found_body,
                 } if id == *job => {
                     assert!(
-                        found == body.as_bytes(),
-                        "node {node} shows another body of job {job:?}"
+                        found_body == body.as_bytes(),
+                        "node {node} returns a wrong body for job {job:?}"
                     );
                 }
                 Reply::InternalError => return Err(io::Error::other("INTERNAL_ERROR")),
-                other => panic!("node {node} says of job {job:?}: {other:?}"),
+                other => panic!("node {node} replied for job {job:?}: {other:?}"),
             }
         }
         Ok(())
     }
 
     /// The same, once no election is in the way.
-    fn wait_for_all(&self, node: u16) {
-        patiently("jobs that stay", || {
-            self.shows_all(node).map_err(|error| error.to_string())
+    fn wait_for_jobs(&self, node: u16) {
+        wait_until("jobs that stay", || {
+            self.check_jobs(node).map_err(|error| error.to_string())
         });
     }
 
     /// Why the node is out, if it is. `said` is how much the nodes had said before.
-    fn is_out(&self, node: u16, said: usize) -> Option<String> {
+    fn failure_reason(&self, node: u16, log_offset: usize) -> Option<String> {
         let address = self.cluster.admin_address(node);
-        if let Ok(seen) = status(address) {
-            return seen["quarantined"].as_str().map(str::to_owned);
+        if let Ok(state) = status(address) {
+            return state["quarantined"].as_str().map(str::to_owned);
         }
         // It ends with one sentence, again and again.
         let log = self.cluster.log();
-        let refused = |line: &&str| {
-            let folder = line.contains(&format!("node-{node} "));
-            folder && (line.contains("no valid FORMAT") || line.contains("has format"))
+        let is_refusal = |line: &&str| {
+            let names_data_dir = line.contains(&format!("node-{node} "));
+            names_data_dir && (line.contains("no valid FORMAT") || line.contains("has format"))
                 || line.contains(&format!("trellis-{node}")) && line.contains("outdated copy")
         };
-        let news = log.get(said..).unwrap_or_default();
-        news.lines().rev().find(refused).map(str::to_owned)
+        let new_log = log.get(log_offset..).unwrap_or_default();
+        new_log.lines().rev().find(is_refusal).map(str::to_owned)
     }
 
     fn is_ready(&self, node: u16) -> bool {
         get(self.cluster.admin_address(node), "/readyz").is_ok()
-            && status(self.cluster.admin_address(node)).is_ok_and(|it| it["doors_open"] == true)
+            && status(self.cluster.admin_address(node))
+                .is_ok_and(|state| state["doors_open"] == true)
     }
 
     /// All three vote, serve, and have the same state.
-    fn wait_for_peace(&self) {
-        patiently("peace", || {
-            let mut seen = Vec::new();
+    fn wait_until_healthy(&self) {
+        wait_until("peace", || {
+            let mut statuses = Vec::new();
             for node in 0..3 {
-                seen.push(
+                statuses.push(
                     status(self.cluster.admin_address(node))
-                        .map_err(|it| format!("{node}: {it}"))?,
+                        .map_err(|value| format!("{node}: {value}"))?,
                 );
             }
-            let serves = seen
+            let all_serving = statuses
                 .iter()
-                .all(|it| it["doors_open"] == true && it["quarantined"].is_null());
-            let members = seen[0]["members"].as_array().cloned().unwrap_or_default();
-            let votes = members.len() == 3
+                .all(|value| value["doors_open"] == true && value["quarantined"].is_null());
+            let members = statuses[0]["members"]
+                .as_array()
+                .cloned()
+                .unwrap_or_default();
+            let all_voters = members.len() == 3
                 && members
                     .iter()
-                    .all(|it| it["voter"] == true && it["present"] == true);
-            let equal = seen.iter().all(|it| it["digest"] == seen[0]["digest"]);
-            match serves && votes && equal {
+                    .all(|value| value["voter"] == true && value["present"] == true);
+            let digests_match = statuses
+                .iter()
+                .all(|value| value["digest"] == statuses[0]["digest"]);
+            match all_serving && all_voters && digests_match {
                 true => Ok(()),
-                false => Err(format!("{seen:#?}")),
+                false => Err(format!("{statuses:#?}")),
             }
         });
     }
 
     /// The one command, whichever way: with the folder, or by asking the node.
     fn rebuild(&self, node: u16, online: bool) {
-        let (folder, url) = (self.folder(node), self.url(node));
-        patiently("rebuilding", || {
-            let said = match online {
+        let (dir, url) = (self.data_dir(node), self.url(node));
+        wait_until("rebuilding", || {
+            let output = match online {
                 true => self.trellis(&["rebuild", "--addr", &url]),
-                false => self.trellis(&["rebuild", "--data-dir", &folder.to_string_lossy()]),
+                false => self.trellis(&["rebuild", "--data-dir", &dir.to_string_lossy()]),
             };
-            println!("  {}", String::from_utf8_lossy(&said.stdout).trim());
-            match said.status.success() {
+            println!("  {}", String::from_utf8_lossy(&output.stdout).trim());
+            match output.status.success() {
                 true => Ok(()),
-                false => Err(String::from_utf8_lossy(&said.stderr).into_owned()),
+                false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
             }
         });
     }
 }
 
 /// Every file of a node's folder, by its path in it.
-fn files(folder: &Path) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
-        for item in fs::read_dir(next).into_iter().flatten().flatten() {
-            let path = item.path();
-            match item.metadata() {
-                Ok(data) if data.is_dir() => folders.push(path),
-                Ok(data) if data.len() > 0 => {
-                    let inside = path.strip_prefix(folder).unwrap_or(&path);
-                    found.push(inside.to_string_lossy().into_owned());
+fn list_files(dir: &Path) -> Vec<String> {
+    let mut paths = Vec::new();
+    let mut pending = vec![dir.to_owned()];
+    while let Some(next) = pending.pop() {
+        for entry in fs::read_dir(next).into_iter().flatten().flatten() {
+            let path = entry.path();
+            match entry.metadata() {
+                Ok(metadata) if metadata.is_dir() => pending.push(path),
+                Ok(metadata) if metadata.len() > 0 => {
+                    let relative = path.strip_prefix(dir).unwrap_or(&path);
+                    paths.push(relative.to_string_lossy().into_owned());
                 }
                 _ => {}
             }
         }
     }
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 /// A bit that was flipped in place, as a disk does it: other names of the file see it, too.
-struct Flip {
+struct BitFlip {
     file: fs::File,
     bit: usize,
     /// What the file held then.
     damaged: Vec<u8>,
 }
 
-impl Flip {
-    fn of(path: &Path, chance: &mut StdRng) -> Self {
+impl BitFlip {
+    fn apply(path: &Path, random: &mut StdRng) -> Self {
         let options = fs::OpenOptions::new().read(true).write(true).open(path);
         let file = options.expect("a file");
         let mut damaged = Self::content(&file);
-        let bit = chance.random_range(0..damaged.len() * 8);
+        let bit = random.random_range(0..damaged.len() * 8);
         damaged[bit / 8] ^= 1 << (bit % 8);
         let flip = Self { file, bit, damaged };
         flip.write(flip.damaged[bit / 8]);
@@ -276,44 +286,44 @@ impl Flip {
 
     fn write(&self, byte: u8) {
         use std::os::unix::fs::FileExt as _;
-        let place = (self.bit / 8) as u64;
+        let offset = (self.bit / 8) as u64;
         self.file
-            .write_all_at(&[byte], place)
+            .write_all_at(&[byte], offset)
             .expect("it is written");
     }
 
     fn content(mut file: &fs::File) -> Vec<u8> {
         use io::{Read as _, Seek as _};
         let mut bytes = Vec::new();
-        file.rewind().expect("its start");
+        file.rewind().expect("the seek succeeds");
         file.read_to_end(&mut bytes).expect("it is read");
         bytes
     }
 }
 
-impl fmt::Display for Flip {
+impl fmt::Display for BitFlip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "bit {} of {} bytes", self.bit, self.damaged.len())
     }
 }
 
 #[test]
-fn one_flipped_bit_costs_nothing_and_is_never_silently_wrong() {
+fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
     let count = rounds(2);
-    let asked = std::env::var("TRELLIS_SEED")
+    let requested_seed = std::env::var("TRELLIS_SEED")
         .ok()
         .and_then(|text| text.parse().ok());
-    let seed: u64 = asked.unwrap_or_else(rand::random);
+    let seed: u64 = requested_seed.unwrap_or_else(rand::random);
     println!(
         "TRELLIS_ROUNDS={count} TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-tests --test bitflips -- --nocapture"
     );
-    let mut chance = StdRng::seed_from_u64(seed);
-    let begun = Instant::now();
+    let mut random = StdRng::seed_from_u64(seed);
+    let started_at = Instant::now();
     let filled = FilledCluster::new();
-    let (mut harmless, mut out) = (0, 0);
+    let (mut harmless, mut rebuilt) = (0, 0);
     let (mut acknowledged, mut unknown, mut faults) = (0, 0, Vec::new());
     for round in 0..count {
-        let victim = chance.random_range(0..3_u16);
+        let victim = random.random_range(0..3_u16);
         let others: Vec<_> = (0..3)
             .filter(|node| *node != victim)
             .map(|node| filled.cluster.address(node))
@@ -322,28 +332,28 @@ fn one_flipped_bit_costs_nothing_and_is_never_silently_wrong() {
         load.wait_for_puts(50);
 
         filled.kill(victim);
-        let said = filled.cluster.log().len();
-        let folder = filled.folder(victim);
-        let files = files(&folder);
-        let start = round % KINDS.len();
-        let (kind, path) = (0..KINDS.len())
-            .map(|step| KINDS[(start + step) % KINDS.len()])
-            .find_map(|(kind, is)| {
-                let of_kind: Vec<_> = files.iter().filter(|path| is(path)).collect();
-                let path = of_kind.get(chance.random_range(0..of_kind.len().max(1)))?;
-                Some((kind, folder.join(path)))
+        let log_offset = filled.cluster.log().len();
+        let dir = filled.data_dir(victim);
+        let files = list_files(&dir);
+        let start = round % FILE_KINDS.len();
+        let (kind, path) = (0..FILE_KINDS.len())
+            .map(|step| FILE_KINDS[(start + step) % FILE_KINDS.len()])
+            .find_map(|(kind, matches)| {
+                let candidates: Vec<_> = files.iter().filter(|path| matches(path)).collect();
+                let path = candidates.get(random.random_range(0..candidates.len().max(1)))?;
+                Some((kind, dir.join(path)))
             })
             .expect("a file");
-        let bit = Flip::of(&path, &mut chance);
-        let flipped = Instant::now();
+        let flip = BitFlip::apply(&path, &mut random);
+        let flipped_at = Instant::now();
         println!(
-            "round {round}: node {victim}, {kind}: {bit} of {}",
+            "round {round}: node {victim}, {kind}: {flip} of {}",
             path.display()
         );
 
-        let found = patiently("verdict", || {
-            if let Some(why) = filled.is_out(victim, said) {
-                return Ok(Some(why));
+        let failure = wait_until("verdict", || {
+            if let Some(reason) = filled.failure_reason(victim, log_offset) {
+                return Ok(Some(reason));
             }
             if !filled.is_ready(victim) {
                 return Err(format!(
@@ -352,7 +362,7 @@ fn one_flipped_bit_costs_nothing_and_is_never_silently_wrong() {
                 ));
             }
             // It serves: then everything it has must be right, or it notices when it is asked.
-            match filled.shows_all(victim) {
+            match filled.check_jobs(victim) {
                 Ok(()) => Ok(None),
                 Err(error) => Err(error.to_string()),
             }
@@ -364,49 +374,49 @@ fn one_flipped_bit_costs_nothing_and_is_never_silently_wrong() {
         acknowledged += ledger.acknowledged.len();
         unknown += ledger.unknown.len();
         faults.push(json!({
-            "fault": fault(kind), "kind": "bit-flips", "with": null, "seen": format!("{kind}: {bit}"),
+            "fault": fault_number(kind), "kind": "bit-flips", "with": null, "seen": format!("{kind}: {flip}"),
             "nodes": [format!("node-{victim}")], "from": 0, "to": 0,
-            "gap_ms": u64::try_from(ledger.gap_since(flipped).as_millis()).unwrap_or(u64::MAX),
+            "gap_ms": u64::try_from(ledger.longest_gap_since(flipped_at).as_millis()).unwrap_or(u64::MAX),
         }));
-        match found {
+        match failure {
             None => {
                 harmless += 1;
                 println!("  harmless or repaired");
-                bit.undo();
-                filled.wait_for_peace();
+                flip.undo();
+                filled.wait_until_healthy();
             }
-            Some(why) => {
-                out += 1;
-                println!("  out: {why}");
+            Some(reason) => {
+                rebuilt += 1;
+                println!("  out: {reason}");
                 let online =
-                    status(filled.cluster.admin_address(victim)).is_ok() && chance.random();
+                    status(filled.cluster.admin_address(victim)).is_ok() && random.random();
                 filled.rebuild(victim, online);
-                filled.wait_for_peace();
-                let evidence = fs::read_dir(folder.join("evidence")).map(Iterator::count);
+                filled.wait_until_healthy();
+                let evidence = fs::read_dir(dir.join("evidence")).map(Iterator::count);
                 assert!(evidence.is_ok_and(|count| count > 0), "no evidence is kept");
             }
         }
         for node in 0..3 {
-            filled.wait_for_all(node);
+            filled.wait_for_jobs(node);
         }
-        filled.snapshots();
+        filled.take_snapshots();
     }
     println!(
-        "{count} bits flipped: {harmless} harmless or repaired, {out} out and rebuilt, none silently wrong"
+        "{count} bits flipped: {harmless} harmless or repaired, {rebuilt} out and rebuilt, none silently wrong"
     );
     let version = filled.trellis(&["--version"]).stdout;
-    note(&json!({
+    record_result(&json!({
         "instrument": "disks", "story": "bit-flips", "seed": seed,
         "version": String::from_utf8_lossy(&version).trim(), "at": 0,
-        "seconds": begun.elapsed().as_secs_f64(), "outage_seconds": 0.0,
+        "seconds": started_at.elapsed().as_secs_f64(), "outage_seconds": 0.0,
         "acknowledged": acknowledged, "unknown": unknown, "invariants": ["I1", "I2", "I11", "I19"],
         "faults": faults, "verdict": "sound", "why": [], "kept": null,
-        "figures": {"bits_flipped": count, "harmless_or_repaired": harmless, "out_and_rebuilt": out},
+        "figures": {"bits_flipped": count, "harmless_or_repaired": harmless, "out_and_rebuilt": rebuilt},
     }));
 }
 
 /// The number of a flipped bit in a file of that kind in the list of faults.
-fn fault(kind: &str) -> u32 {
+fn fault_number(kind: &str) -> u32 {
     match kind.split(':').next() {
         Some("log") => 33,
         Some("snapshot") => 35,
@@ -415,43 +425,43 @@ fn fault(kind: &str) -> u32 {
 }
 
 /// A line for `make fault-report`, if `TRELLIS_RESULTS` names the folder of results.
-fn note(line: &Value) {
+fn record_result(line: &Value) {
     use io::Write as _;
-    let Some(folder) = std::env::var_os("TRELLIS_RESULTS").map(PathBuf::from) else {
+    let Some(dir) = std::env::var_os("TRELLIS_RESULTS").map(PathBuf::from) else {
         return;
     };
-    fs::create_dir_all(&folder).expect("the folder of results");
-    let file = folder.join("bitflips.jsonl");
+    fs::create_dir_all(&dir).expect("the results directory");
+    let file = dir.join("bitflips.jsonl");
     let mut file = fs::OpenOptions::new()
         .create(true)
         .append(true)
         .open(file)
-        .expect("a file of results");
+        .expect("the results file");
     writeln!(file, "{line}").expect("a line");
 }
 
 #[test]
-fn a_replica_whose_state_differs_takes_itself_out_until_it_is_rebuilt() {
+fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
     let filled = FilledCluster::new();
-    let victim = Roles::of(&filled.cluster).followers[0];
-    let before = id(&filled, victim);
-    filled.cluster.kill(victim).expect("it lived");
+    let victim = Roles::discover(&filled.cluster).followers[0];
+    let old_id = node_id(&filled, victim);
+    filled.cluster.kill(victim).expect("the node was running");
     // The kernel lets go of the folder when the process is gone to its last thread.
-    let job = patiently("folder that nobody has", || {
-        change_a_priority(&filled.folder(victim)).map_err(|error| error.to_string())
+    let job = wait_until("folder that nobody has", || {
+        corrupt_job_priority(&filled.data_dir(victim)).map_err(|error| error.to_string())
     });
     println!("node {victim}: job {job} is more urgent now, with good checksums");
 
-    let why = |seen: &Value| seen["quarantined"].as_str().map(str::to_owned);
+    let quarantine_reason = |state: &Value| state["quarantined"].as_str().map(str::to_owned);
     let quarantined = || {
-        let seen = status(filled.cluster.admin_address(victim)).map_err(|it| it.to_string())?;
-        why(&seen).ok_or_else(|| seen.to_string())
+        let state = status(filled.cluster.admin_address(victim)).map_err(|err| err.to_string())?;
+        quarantine_reason(&state).ok_or_else(|| state.to_string())
     };
-    let found = patiently("quarantine", quarantined);
-    println!("  out: {found}");
-    assert!(found.contains("which a majority confirms"), "{found}");
+    let reason = wait_until("quarantine", quarantined);
+    println!("  out: {reason}");
+    assert!(reason.contains("which a majority confirms"), "{reason}");
     assert!(get(filled.cluster.admin_address(victim), "/readyz").is_err());
-    patiently("closed doors", || {
+    wait_until("closed doors", || {
         match Client::connect(filled.cluster.address(victim)) {
             Err(_) => Ok(()),
             Ok(_) => Err("a client is let in".to_owned()),
@@ -464,19 +474,19 @@ fn a_replica_whose_state_differs_takes_itself_out_until_it_is_rebuilt() {
         "{metrics}"
     );
     for node in (0..3).filter(|node| *node != victim) {
-        filled.wait_for_all(node);
+        filled.wait_for_jobs(node);
         assert!(filled.is_ready(node), "node {node}");
     }
 
     // It remembers, and neither asks for votes nor gets office.
     filled.kill(victim);
-    assert_eq!(patiently("quarantine", quarantined), found);
+    assert_eq!(wait_until("quarantine", quarantined), reason);
     let others: Vec<_> = (0..3).filter(|node| *node != victim).collect();
     let addresses: Vec<_> = others
         .iter()
         .map(|node| (*node, filled.cluster.address(*node)))
         .collect();
-    let leader = Roles::among(&addresses).leader;
+    let leader = Roles::discover_among(&addresses).leader;
     let refused = filled.trellis(&[
         "member",
         "transfer-leader",
@@ -490,45 +500,53 @@ fn a_replica_whose_state_differs_takes_itself_out_until_it_is_rebuilt() {
     );
 
     filled.rebuild(victim, true);
-    filled.wait_for_peace();
-    assert_ne!(id(&filled, victim), before, "it is a new member");
-    filled.wait_for_all(victim);
-    assert!(filled.folder(victim).join("evidence").exists());
+    filled.wait_until_healthy();
+    assert_ne!(node_id(&filled, victim), old_id, "it is a new member");
+    filled.wait_for_jobs(victim);
+    assert!(filled.data_dir(victim).join("evidence").exists());
 }
 
 /// Found under load: the process saw that its folder was being rebuilt, found it in use, and ended,
 /// and the answer of `trellis rebuild` with it.
 #[test]
-fn a_node_that_is_out_waits_for_whoever_rebuilds_it() {
+fn a_quarantined_node_keeps_running_while_it_is_rebuilt() {
     let filled = FilledCluster::new();
-    let victim = Roles::of(&filled.cluster).followers[0];
-    let folder = filled.folder(victim);
+    let victim = Roles::discover(&filled.cluster).followers[0];
+    let dir = filled.data_dir(victim);
     filled.kill(victim);
-    fs::write(folder.join("state/CURRENT"), "nonsense").expect("it is written");
+    fs::write(dir.join("state/CURRENT"), "nonsense").expect("it is written");
     let quarantined = || {
-        let seen = status(filled.cluster.admin_address(victim)).map_err(|it| it.to_string())?;
-        let why = seen["quarantined"].as_str().map(str::to_owned);
-        why.ok_or_else(|| seen.to_string())
+        let state =
+            status(filled.cluster.admin_address(victim)).map_err(|error| error.to_string())?;
+        let reason = state["quarantined"].as_str().map(str::to_owned);
+        reason.ok_or_else(|| state.to_string())
     };
-    println!("  out: {}", patiently("quarantine", quarantined));
-    let process = filled.cluster.pid(victim).expect("it lives");
+    println!("  out: {}", wait_until("quarantine", quarantined));
+    let pid = filled.cluster.pid(victim).expect("the node is running");
 
     // Somebody rebuilds it, on a disk that takes its time.
-    let lock = fs::File::options().write(true).open(folder.join("LOCK"));
+    let lock = fs::File::options().write(true).open(dir.join("LOCK"));
     let lock = lock.expect("a lock");
-    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).expect("nobody has it");
-    fs::write(folder.join("quarantine"), "rebuilding 7\nspoilt\n").expect("it is written");
-    for look in 0..20 {
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).expect("the lock is free");
+    fs::write(dir.join("quarantine"), "rebuilding 7\nspoilt\n").expect("it is written");
+    for attempt in 0..20 {
         thread::sleep(Duration::from_millis(100));
-        assert!(quarantined().is_ok(), "look {look}: {:?}", quarantined());
+        assert!(
+            quarantined().is_ok(),
+            "attempt {attempt}: {:?}",
+            quarantined()
+        );
     }
     drop(lock);
-    filled.wait_for_peace();
-    assert_eq!(filled.cluster.pid(victim).expect("it lives"), process);
-    filled.wait_for_all(victim);
-    assert!(folder.join("evidence/7/log").exists());
+    filled.wait_until_healthy();
+    assert_eq!(
+        filled.cluster.pid(victim).expect("the node is running"),
+        pid
+    );
+    filled.wait_for_jobs(victim);
+    assert!(dir.join("evidence/7/log").exists());
 }
 
-fn id(filled: &FilledCluster, node: u16) -> Value {
-    status(filled.cluster.admin_address(node)).expect("it lives")["node"].clone()
+fn node_id(filled: &FilledCluster, node: u16) -> Value {
+    status(filled.cluster.admin_address(node)).expect("the node is running")["node"].clone()
 }

@@ -9,15 +9,15 @@
 //! Architecture invariant: a run whose nemesis did nothing, or whose clients were told too little,
 //! is rejected and never passes.
 
-pub mod account;
-mod arena;
+mod cluster;
 mod nemesis;
-mod play;
 pub mod report;
-mod story;
+pub mod result;
+mod run;
+mod scenario;
 
-pub use account::Account;
-pub use arena::{Arena, Setup};
-pub use nemesis::{Broken, KINDS, Kind, Nemesis};
-pub use play::{Settings, tell};
-pub use story::{Act, Story};
+pub use cluster::{Cluster, Setup};
+pub use nemesis::{InjectedFault, NEMESIS_KINDS, Nemesis, NemesisKind};
+pub use result::RunResult;
+pub use run::{Settings, run_scenario};
+pub use scenario::{Scenario, Step};

@@ -9,25 +9,27 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use clap::{Parser, Subcommand};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use trellis_chaos::{Account, KINDS, Settings, Story, account::Word, report, tell};
+use trellis_chaos::{
+    NEMESIS_KINDS, RunResult, Scenario, Settings, report, result::RunVerdict, run_scenario,
+};
 use trellis_testkit::network::Network;
 
 /// How long all stories and some pairs take together.
-const MINUTES: u64 = 20;
+const DEFAULT_MINUTES: u64 = 20;
 
 /// Pairs of nemeses in one drawn story.
-const PAIRS: usize = 3;
+const PAIRS_PER_SCENARIO: usize = 3;
 
 /// Real clusters, broken in every way that this machine allows.
 #[derive(Debug, Parser)]
 #[command(name = "trellis-chaos")]
 struct Cli {
     #[command(subcommand)]
-    what: What,
+    what: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum CliCommand {
     /// Tell stories: all of them and then pairs drawn by the seed; with --minutes only pairs.
     Run {
         /// Draw pairs of nemeses for so long.
@@ -83,28 +85,32 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(what: What) -> Result<bool> {
-    match what {
-        What::Report { results, out } => {
+fn run(command: CliCommand) -> Result<bool> {
+    match command {
+        CliCommand::Report { results, out } => {
             report::write(&results, &out)?;
             println!("{}", out.display());
             Ok(true)
         }
-        What::List => {
-            for story in Story::fixed() {
-                let acts: Vec<_> = story.acts.iter().map(|act| act.outer.name).collect();
-                println!("{:<12} {}", story.name, acts.join(", "));
+        CliCommand::List => {
+            for scenario in Scenario::fixed() {
+                let step_names: Vec<_> =
+                    scenario.steps.iter().map(|step| step.outer.name).collect();
+                println!("{:<12} {}", scenario.name, step_names.join(", "));
             }
             println!();
-            for kind in KINDS {
-                println!("{:<20} fault {:>2}: {}", kind.name, kind.fault, kind.what);
+            for kind in NEMESIS_KINDS {
+                println!(
+                    "{:<20} fault {:>2}: {}",
+                    kind.name, kind.fault_number, kind.description
+                );
             }
             Ok(true)
         }
-        What::Run {
+        CliCommand::Run {
             minutes,
             seed,
-            story,
+            story: scenario,
             binary,
             rate,
             profile,
@@ -112,136 +118,154 @@ fn run(what: What) -> Result<bool> {
             keep,
             keep_all,
         } => {
-            if !Network::is_possible() {
+            if !Network::is_supported() {
                 bail!("network namespaces need root");
             }
             let settings = Settings {
                 binary: binary.canonicalize().context("--binary")?,
                 profile,
-                rate,
-                commit: commit(),
-                keep,
+                rate_min: rate,
+                commit: git_commit(),
+                keep_dir: keep,
                 keep_all,
             };
-            let story = story.map(|name| Story::named(&name)).transpose()?;
-            let replay = match (&story, minutes) {
-                (Some(story), _) => format!(" STORY='{}'", story.name),
+            let scenario = scenario.map(|name| Scenario::named(&name)).transpose()?;
+            let replay_options = match (&scenario, minutes) {
+                (Some(scenario), _) => format!(" STORY='{}'", scenario.name),
                 (None, Some(minutes)) => format!(" MINUTES={minutes}"),
                 (None, None) => String::new(),
             };
             println!("seed {seed}, commit {}", settings.commit);
-            println!("replay: make chaos SEED={seed}{replay}");
-            let mut chaos = Chaos {
+            println!("replay: make chaos SEED={seed}{replay_options}");
+            let mut runner = Runner {
                 settings,
-                results,
-                told: Vec::new(),
-                begin: Instant::now(),
+                results_file: results,
+                results: Vec::new(),
+                started_at: Instant::now(),
             };
-            match (story, minutes) {
-                (Some(story), _) => chaos.tell(&story, seed)?,
-                (None, Some(minutes)) => chaos.draw(seed, Duration::from_secs(60 * minutes))?,
+            match (scenario, minutes) {
+                (Some(scenario), _) => runner.run(&scenario, seed)?,
+                (None, Some(minutes)) => {
+                    runner.run_random(seed, Duration::from_secs(60 * minutes))?
+                }
                 (None, None) => {
-                    for story in Story::fixed() {
-                        chaos.tell(&story, seed)?;
+                    for scenario in Scenario::fixed() {
+                        runner.run(&scenario, seed)?;
                     }
-                    chaos.draw(seed, Duration::from_secs(60 * MINUTES))?;
+                    runner.run_random(seed, Duration::from_secs(60 * DEFAULT_MINUTES))?;
                 }
             }
-            Ok(chaos.sum_up())
+            Ok(runner.print_summary())
         }
     }
 }
 
 /// A run of several stories.
-struct Chaos {
+struct Runner {
     settings: Settings,
-    results: Option<PathBuf>,
-    told: Vec<Account>,
-    begin: Instant,
+    results_file: Option<PathBuf>,
+    results: Vec<RunResult>,
+    started_at: Instant,
 }
 
-impl Chaos {
-    fn tell(&mut self, story: &Story, seed: u64) -> Result<()> {
-        let at = self.begin.elapsed().as_secs();
+impl Runner {
+    fn run(&mut self, scenario: &Scenario, seed: u64) -> Result<()> {
+        let elapsed_seconds = self.started_at.elapsed().as_secs();
         println!(
             "[{:>2}:{:02}] {} (seed {seed})",
-            at / 60,
-            at % 60,
-            story.name
+            elapsed_seconds / 60,
+            elapsed_seconds % 60,
+            scenario.name
         );
-        let told = tell(story, seed, &self.settings, &mut |line| println!("{line}"))?;
+        let result = run_scenario(scenario, seed, &self.settings, &mut |line| {
+            println!("{line}")
+        })?;
         println!(
             "  {:?}: {} acknowledged ({:.0} a second), {} unknown",
-            told.verdict,
-            told.acknowledged,
-            told.rate(),
-            told.unknown
+            result.verdict,
+            result.acknowledged,
+            result.rate(),
+            result.unknown
         );
-        for why in &told.why {
-            println!("  {why}");
+        for reason in &result.why {
+            println!("  {reason}");
         }
-        if told.verdict != Word::Sound {
-            println!("  replay: {}", told.replay());
+        if result.verdict != RunVerdict::Sound {
+            println!("  replay: {}", result.replay_command());
         }
-        if let Some(kept) = &told.kept {
+        if let Some(kept) = &result.kept {
             println!("  history and logs: {}", kept.display());
         }
-        if let Some(results) = &self.results {
-            told.append(results)?;
+        if let Some(results_file) = &self.results_file {
+            result.append_to(results_file)?;
         }
-        self.told.push(told);
+        self.results.push(result);
         Ok(())
     }
 
     /// Pairs by the seed until the time is over.
-    fn draw(&mut self, seed: u64, bound: Duration) -> Result<()> {
+    fn run_random(&mut self, seed: u64, time_limit: Duration) -> Result<()> {
         let mut random = StdRng::seed_from_u64(seed);
-        while self.begin.elapsed() <= bound {
-            let story = Story::drawn(PAIRS, &mut random);
+        while self.started_at.elapsed() <= time_limit {
+            let scenario = Scenario::random(PAIRS_PER_SCENARIO, &mut random);
             let seed = random.random_range(1..1_000_000);
-            self.tell(&story, seed)?;
+            self.run(&scenario, seed)?;
         }
         Ok(())
     }
 
-    fn sum_up(&self) -> bool {
-        let count = |word| self.told.iter().filter(|it| it.verdict == word).count();
-        let faults: usize = self.told.iter().map(|it| it.faults.len()).sum();
-        let acknowledged: u64 = self.told.iter().map(|it| it.acknowledged).sum();
+    fn print_summary(&self) -> bool {
+        let count = |verdict| {
+            self.results
+                .iter()
+                .filter(|result| result.verdict == verdict)
+                .count()
+        };
+        let faults: usize = self.results.iter().map(|result| result.faults.len()).sum();
+        let acknowledged: u64 = self.results.iter().map(|result| result.acknowledged).sum();
         println!(
             "{} stories, {faults} faults, {acknowledged} acknowledged operations: {} sound, {} broken, {} rejected",
-            self.told.len(),
-            count(Word::Sound),
-            count(Word::Broken),
-            count(Word::Rejected)
+            self.results.len(),
+            count(RunVerdict::Sound),
+            count(RunVerdict::Broken),
+            count(RunVerdict::Rejected)
         );
-        let seconds: f64 = self.told.iter().map(|it| it.seconds).sum();
-        let outage: f64 = self.told.iter().map(|it| it.outage_seconds).sum();
-        let answers: u64 = self.told.iter().map(|it| it.outage_answers).sum();
-        let least = self.told.iter().map(Account::rate).reduce(f64::min);
+        let seconds: f64 = self.results.iter().map(|result| result.seconds).sum();
+        let outage_seconds: f64 = self
+            .results
+            .iter()
+            .map(|result| result.outage_seconds)
+            .sum();
+        let outage_replies: u64 = self
+            .results
+            .iter()
+            .map(|result| result.outage_answers)
+            .sum();
+        let lowest_rate = self.results.iter().map(RunResult::rate).reduce(f64::min);
         println!(
             "{:.0} minutes of load, {:.0} operations acknowledged a second; while somebody could {:.0}, in the slowest story {:.0} \
              ({:.0} are demanded)",
             seconds / 60.0,
             acknowledged as f64 / seconds.max(1.0),
-            acknowledged.saturating_sub(answers) as f64 / (seconds - outage).max(1.0),
-            least.unwrap_or(0.0),
-            self.settings.rate
+            acknowledged.saturating_sub(outage_replies) as f64
+                / (seconds - outage_seconds).max(1.0),
+            lowest_rate.unwrap_or(0.0),
+            self.settings.rate_min
         );
-        count(Word::Sound) == self.told.len()
+        count(RunVerdict::Sound) == self.results.len()
     }
 }
 
 /// The commit of the source, with a mark if it was changed since.
-fn commit() -> String {
-    let git = |words: &[&str]| {
-        let done = Command::new("git").args(words).output().ok()?;
-        let text = String::from_utf8_lossy(&done.stdout).trim().to_owned();
-        done.status.success().then_some(text)
+fn git_commit() -> String {
+    let git = |args: &[&str]| {
+        let output = Command::new("git").args(args).output().ok()?;
+        let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        output.status.success().then_some(text)
     };
     let head = git(&["rev-parse", "--short", "HEAD"]).unwrap_or_else(|| "unknown".to_owned());
-    let changed = git(&["status", "--porcelain", "--untracked-files=no"]);
-    if changed.is_some_and(|text| !text.is_empty()) {
+    let changes = git(&["status", "--porcelain", "--untracked-files=no"]);
+    if changes.is_some_and(|text| !text.is_empty()) {
         format!("{head}, changed")
     } else {
         head

@@ -3,13 +3,13 @@
 
 use std::env;
 
-use trellis_chaos::{Settings, Story, account::Word, tell};
+use trellis_chaos::{Scenario, Settings, result::RunVerdict, run_scenario};
 use trellis_testkit::process::trellis_binary;
 
 /// What a checked build on a busy machine acknowledges in a second, at least.
-const RATE: f64 = 50.0;
+const RATE_MIN: f64 = 50.0;
 
-fn told(name: &str) {
+fn assert_passes(name: &str) {
     let seed = env::var("CHAOS_SEED").ok();
     let seed = seed.and_then(|text| text.parse().ok()).unwrap_or(1);
     println!(
@@ -18,33 +18,33 @@ fn told(name: &str) {
     let settings = Settings {
         binary: trellis_binary().expect("the binary was built"),
         profile: "busy".to_owned(),
-        rate: RATE,
+        rate_min: RATE_MIN,
         commit: String::new(),
-        keep: env::temp_dir().join("trellis-chaos-kept"),
+        keep_dir: env::temp_dir().join("trellis-chaos-kept"),
         keep_all: false,
     };
-    let story = Story::named(name).expect("a story");
-    let account = tell(&story, seed, &settings, &mut |line| println!("{line}"));
-    let account = account.expect("a place for it");
-    assert_eq!(account.verdict, Word::Sound, "{account:#?}");
+    let scenario = Scenario::named(name).expect("the scenario exists");
+    let result = run_scenario(&scenario, seed, &settings, &mut |line| println!("{line}"));
+    let result = result.expect("the scenario can be run");
+    assert_eq!(result.verdict, RunVerdict::Sound, "{result:#?}");
 }
 
 #[test]
-fn the_leader_is_killed_while_two_do_not_hear_each_other() {
-    told("short-kill");
+fn invariants_hold_with_a_killed_leader_and_a_partial_partition() {
+    assert_passes("short-kill");
 }
 
 #[test]
-fn the_leader_is_stopped_and_a_follower_dies_meanwhile() {
-    told("short-freeze");
+fn invariants_hold_with_a_frozen_leader_and_a_killed_follower() {
+    assert_passes("short-freeze");
 }
 
 #[test]
-fn the_leader_falls_silent_behind_a_load_balancer() {
-    told("short-silence");
+fn invariants_hold_with_an_isolated_leader_behind_a_load_balancer() {
+    assert_passes("short-silence");
 }
 
 #[test]
-fn a_node_that_serves_another_groups_clients_is_killed_and_a_tube_moves_meanwhile() {
-    told("short-groups");
+fn invariants_hold_with_a_killed_node_and_a_tube_moving_between_groups() {
+    assert_passes("short-groups");
 }

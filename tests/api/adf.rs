@@ -17,15 +17,15 @@ use tungstenite::{
     protocol::frame::coding::CloseCode,
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Nodes with a port for such clients.
-fn nodes(count: u16) -> Nodes {
+fn start_nodes(count: u16) -> Nodes {
     let mut nodes = Nodes::prepare(count, &trellis_binary().expect("the binary was built"));
     for node in 0..count.into() {
         let settings = [
             ("TRELLIS_API_LISTEN", "off".to_owned()),
-            ("TRELLIS_ADF_LISTEN", port(&nodes, node).to_string()),
+            ("TRELLIS_ADF_LISTEN", adf_address(&nodes, node).to_string()),
             ("TRELLIS_ADF_WAIT_S", "1".to_owned()),
             ("TRELLIS_ADF_TIMEOUT_S", "3".to_owned()),
             // A dead node's clients are given up soon.
@@ -34,11 +34,11 @@ fn nodes(count: u16) -> Nodes {
         let settings = settings.map(|(name, value)| (name.to_owned(), value));
         nodes.launch(node).variables = settings.to_vec();
     }
-    nodes.run_all();
+    nodes.start_all();
     nodes
 }
 
-fn port(nodes: &Nodes, node: usize) -> SocketAddr {
+fn adf_address(nodes: &Nodes, node: usize) -> SocketAddr {
     let clients = nodes.address(node);
     (clients.ip(), clients.port() + 4).into()
 }
@@ -55,16 +55,16 @@ impl Socket {
             Form::Json => "json",
             Form::Binary => "bin",
         };
-        let stream = TcpStream::connect(address).expect("it listens");
+        let stream = TcpStream::connect(address).expect("the server is listening");
         stream
-            .set_read_timeout(Some(PATIENCE))
-            .expect("a sound time");
+            .set_read_timeout(Some(TIMEOUT))
+            .expect("a valid timeout");
         let url = format!("ws://{address}/queue/{path}");
         let (socket, _) = tungstenite::client(url, stream).expect("a WebSocket");
         Self { socket, form }
     }
 
-    fn say(&mut self, action: &str, id: &str, queue: &str, body: &str) {
+    fn send_request(&mut self, action: &str, id: &str, queue: &str, body: &str) {
         let frame = self.form.request(action, id, queue, body.as_bytes());
         self.send(frame);
     }
@@ -74,11 +74,11 @@ impl Socket {
             Form::Json => Message::text(String::from_utf8(frame).expect("text")),
             Form::Binary => Message::binary(frame),
         };
-        self.socket.send(message).expect("it is open");
+        self.socket.send(message).expect("the socket is open");
     }
 
     /// The next reply, or how the connection was closed.
-    fn hear(&mut self) -> Result<Reply, Option<CloseCode>> {
+    fn receive(&mut self) -> Result<Reply, Option<CloseCode>> {
         loop {
             match self.socket.read().expect("a frame in time") {
                 Message::Close(frame) => return Err(frame.map(|frame| frame.code)),
@@ -88,9 +88,9 @@ impl Socket {
         }
     }
 
-    fn ask(&mut self, action: &str, id: &str, queue: &str, body: &str) -> Reply {
-        self.say(action, id, queue, body);
-        let reply = self.hear().expect("a reply");
+    fn request(&mut self, action: &str, id: &str, queue: &str, body: &str) -> Reply {
+        self.send_request(action, id, queue, body);
+        let reply = self.receive().expect("a reply");
         assert_eq!(
             (&*reply.action, &*reply.id, &*reply.queue),
             (action, id, queue)
@@ -100,11 +100,11 @@ impl Socket {
 
     /// Pulls, and says which message came.
     fn pull(&mut self, id: &str, queue: &str) -> (String, u64) {
-        pulled(self.ask("pull", id, queue, ""))
+        body_and_duplications(self.request("pull", id, queue, ""))
     }
 }
 
-fn pulled(reply: Reply) -> (String, u64) {
+fn body_and_duplications(reply: Reply) -> (String, u64) {
     assert_eq!(reply.result, "ok", "{reply:?}");
     let body = String::from_utf8(reply.body.expect("a body")).expect("text");
     (body, reply.duplications.expect("a number"))
@@ -118,21 +118,23 @@ fn http(
     header: &str,
     body: &[u8],
 ) -> (u16, Vec<u8>) {
-    let mut stream = TcpStream::connect(address).expect("it listens");
+    let mut stream = TcpStream::connect(address).expect("the server is listening");
     stream
-        .set_read_timeout(Some(PATIENCE))
-        .expect("a sound time");
+        .set_read_timeout(Some(TIMEOUT))
+        .expect("a valid timeout");
     let head = format!(
         "{method} {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{header}content-length: {}\r\n\r\n",
         body.len()
     );
     let request = [head.as_bytes(), body].concat();
-    stream.write_all(&request).expect("it listens");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("an answer in time");
-    let head = answer.windows(4).position(|four| four == b"\r\n\r\n");
-    let body = answer.split_off(head.expect("a head") + 4);
-    let status = String::from_utf8_lossy(&answer[9..12]).parse();
+    stream.write_all(&request).expect("the server is listening");
+    let mut response = Vec::new();
+    stream
+        .read_to_end(&mut response)
+        .expect("a response in time");
+    let head = response.windows(4).position(|four| four == b"\r\n\r\n");
+    let body = response.split_off(head.expect("a head") + 4);
+    let status = String::from_utf8_lossy(&response[9..12]).parse();
     (status.expect("a status"), body)
 }
 
@@ -143,130 +145,136 @@ enum Client<'a> {
 }
 
 impl Client<'_> {
-    fn ask(&mut self, action: &str, id: &str, queue: &str, body: &str) -> Reply {
+    fn request(&mut self, action: &str, id: &str, queue: &str, body: &str) -> Reply {
         match self {
-            Self::Socket(socket) => socket.ask(action, id, queue, body),
+            Self::Socket(socket) => socket.request(action, id, queue, body),
             Self::Http(nodes, form, node) => {
                 *node = (*node + 1) % nodes.nodes.len();
-                let (method, end) = (
+                let (method, extension) = (
                     if body.is_empty() { "GET" } else { "POST" },
                     if *form == Form::Json { "json" } else { "bin" },
                 );
-                let path = format!("/queue/{action}.{end}?queue={queue}&requestid={id}");
-                let (status, answer) = http(port(nodes, *node), method, &path, "", body.as_bytes());
+                let path = format!("/queue/{action}.{extension}?queue={queue}&requestid={id}");
+                let (status, response) = http(
+                    adf_address(nodes, *node),
+                    method,
+                    &path,
+                    "",
+                    body.as_bytes(),
+                );
                 assert_eq!(status, 200, "{action}");
-                form.reply(&answer).expect("a reply")
+                form.reply(&response).expect("a reply")
             }
         }
     }
 
     #[track_caller]
-    fn does(&mut self, action: &str, id: &str, queue: &str, body: &str) -> Reply {
-        let reply = self.ask(action, id, queue, body);
+    fn expect_ok(&mut self, action: &str, id: &str, queue: &str, body: &str) -> Reply {
+        let reply = self.request(action, id, queue, body);
         assert_eq!(reply.result, "ok", "{action} {id}");
         reply
     }
 
     #[track_caller]
-    fn fails(&mut self, action: &str, id: &str, queue: &str) {
-        let reply = self.ask(action, id, queue, "");
+    fn expect_error(&mut self, action: &str, id: &str, queue: &str) {
+        let reply = self.request(action, id, queue, "");
         assert_ne!(reply.result, "ok", "{action} {id}");
         assert_eq!((reply.body, reply.message, reply.count), (None, None, None));
     }
 }
 
 #[test]
-fn each_action_does_what_it_says_in_both_encodings_and_over_both_transports() {
-    let nodes = nodes(3);
+fn each_action_works_in_both_encodings_and_over_both_transports() {
+    let nodes = start_nodes(3);
     let clients = [
         (
             "/json/socket",
-            Client::Socket(Box::new(Socket::open(port(&nodes, 0), Form::Json))),
+            Client::Socket(Box::new(Socket::open(adf_address(&nodes, 0), Form::Json))),
         ),
         (
             "/bin/socket",
-            Client::Socket(Box::new(Socket::open(port(&nodes, 1), Form::Binary))),
+            Client::Socket(Box::new(Socket::open(adf_address(&nodes, 1), Form::Binary))),
         ),
         ("/json/http", Client::Http(&nodes, Form::Json, 0)),
         ("/bin/http", Client::Http(&nodes, Form::Binary, 0)),
     ];
     for (queue, mut adf) in clients {
-        adf.fails("pull", "0", queue);
-        adf.does("createqueue", "1", queue, "");
-        adf.fails("createqueue", "1", queue);
-        let middle = adf.does("rpush", "2", queue, "b").message;
-        adf.does("rpush", "3", queue, "c");
-        let first = adf.does("lpush", "4", queue, "a").message;
+        adf.expect_error("pull", "0", queue);
+        adf.expect_ok("createqueue", "1", queue, "");
+        adf.expect_error("createqueue", "1", queue);
+        let middle = adf.expect_ok("rpush", "2", queue, "b").message;
+        adf.expect_ok("rpush", "3", queue, "c");
+        let first = adf.expect_ok("lpush", "4", queue, "a").message;
         assert_ne!(first, middle);
-        assert_eq!(adf.does("count", "5", queue, "").count, Some(3));
+        assert_eq!(adf.expect_ok("count", "5", queue, "").count, Some(3));
 
-        let reply = adf.does("pull", "p", queue, "");
+        let reply = adf.expect_ok("pull", "p", queue, "");
         assert_eq!(reply.message, first);
-        assert_eq!(pulled(reply), ("a".to_owned(), 0));
-        adf.fails("pull", "p", queue);
-        adf.fails("delete", "q", queue);
-        adf.does("rcancel", "p", queue, "");
-        adf.fails("rcancel", "p", queue);
+        assert_eq!(body_and_duplications(reply), ("a".to_owned(), 0));
+        adf.expect_error("pull", "p", queue);
+        adf.expect_error("delete", "q", queue);
+        adf.expect_ok("rcancel", "p", queue, "");
+        adf.expect_error("rcancel", "p", queue);
         // The same name again, for another message.
         assert_eq!(
-            pulled(adf.does("pull", "p", queue, "")),
+            body_and_duplications(adf.expect_ok("pull", "p", queue, "")),
             ("b".to_owned(), 0)
         );
-        adf.does("lcancel", "p", queue, "");
+        adf.expect_ok("lcancel", "p", queue, "");
         for (body, returned) in [("b", 1), ("c", 0), ("a", 1)] {
-            let message = pulled(adf.does("pull", "p", queue, ""));
+            let message = body_and_duplications(adf.expect_ok("pull", "p", queue, ""));
             assert_eq!(message, (body.to_owned(), returned), "{queue}");
-            adf.does("delete", "p", queue, "");
-            adf.fails("delete", "p", queue);
+            adf.expect_ok("delete", "p", queue, "");
+            adf.expect_error("delete", "p", queue);
         }
 
-        adf.does("rpush", "6", queue, "x");
-        adf.does("rpush", "7", queue, "y");
-        assert_eq!(adf.does("clear", "8", queue, "").count, Some(2));
-        assert_eq!(adf.does("count", "9", queue, "").count, Some(0));
-        adf.does("rpush", "10", queue, "z");
-        adf.does("deletequeue", "11", queue, "");
-        adf.fails("count", "12", queue);
-        adf.fails("count", "13", "no such queue".replace(' ', "-").as_str());
+        adf.expect_ok("rpush", "6", queue, "x");
+        adf.expect_ok("rpush", "7", queue, "y");
+        assert_eq!(adf.expect_ok("clear", "8", queue, "").count, Some(2));
+        assert_eq!(adf.expect_ok("count", "9", queue, "").count, Some(0));
+        adf.expect_ok("rpush", "10", queue, "z");
+        adf.expect_ok("deletequeue", "11", queue, "");
+        adf.expect_error("count", "12", queue);
+        adf.expect_error("count", "13", "no such queue".replace(' ', "-").as_str());
     }
 }
 
 /// With a leader that dies at the same time.
 #[test]
-fn what_a_lost_connection_had_stands_at_the_left_end_in_its_old_order() {
-    let mut nodes = nodes(3);
+fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
+    let mut nodes = start_nodes(3);
     let leader = nodes.leader();
     let [one, other] = [1, 2].map(|next| (leader + next) % 3);
     let queue = "/order/new";
-    let mut sender = Socket::open(port(&nodes, one), Form::Json);
+    let mut sender = Socket::open(adf_address(&nodes, one), Form::Json);
     // Without waiting for a reply: they come in order, too.
     let numbers: Vec<String> = (0..300).map(|number| number.to_string()).collect();
     for number in &numbers {
-        sender.say("rpush", number, queue, number);
+        sender.send_request("rpush", number, queue, number);
     }
     for number in &numbers {
-        let reply = sender.hear().expect("a reply");
+        let reply = sender.receive().expect("a reply");
         assert_eq!((&*reply.result, &reply.id), ("ok", number));
     }
 
-    let mut lost = Socket::open(port(&nodes, one), Form::Binary);
+    let mut lost_worker = Socket::open(adf_address(&nodes, one), Form::Binary);
     for number in &numbers[..150] {
-        lost.say("pull", number, queue, "");
+        lost_worker.send_request("pull", number, queue, "");
     }
     for number in &numbers[..150] {
-        let reply = lost.hear().expect("a reply");
+        let reply = lost_worker.receive().expect("a reply");
         assert_eq!(
-            (&reply.id, pulled(reply.clone()).0),
+            (&reply.id, body_and_duplications(reply.clone()).0),
             (number, number.clone())
         );
     }
-    sender.ask("lpush", "l", queue, "late");
+    sender.request("lpush", "l", queue, "late");
     nodes.kill(leader);
     // No goodbye: its process has died.
-    drop(lost);
-    let mut worker = Socket::open(port(&nodes, other), Form::Json);
+    drop(lost_worker);
+    let mut worker = Socket::open(adf_address(&nodes, other), Form::Json);
     wait_for("return of all that it had", || {
-        let count = worker.ask("count", "c", queue, "").count;
+        let count = worker.request("count", "c", queue, "").count;
         (count == Some(301)).then_some(()).ok_or(count)
     });
     let returned = numbers[..150].iter().map(|body| (body.as_str(), 1));
@@ -274,38 +282,38 @@ fn what_a_lost_connection_had_stands_at_the_left_end_in_its_old_order() {
     for expected in returned.chain([("late", 0)]).chain(rest) {
         let (body, duplications) = worker.pull("p", queue);
         assert_eq!((body.as_str(), duplications), expected);
-        assert_eq!(worker.ask("delete", "p", queue, "").result, "ok");
+        assert_eq!(worker.request("delete", "p", queue, "").result, "ok");
     }
 
     // Now others wait already: each gets its message in turn.
     for number in &numbers[..3] {
-        sender.ask("rpush", "r", queue, number);
+        sender.request("rpush", "r", queue, number);
     }
-    let mut lost = Socket::open(port(&nodes, one), Form::Json);
+    let mut lost_worker = Socket::open(adf_address(&nodes, one), Form::Json);
     for number in &numbers[..3] {
-        assert_eq!(lost.pull(number, queue).0, *number);
+        assert_eq!(lost_worker.pull(number, queue).0, *number);
     }
-    worker.say("pull", "first", queue, "");
-    worker.say("pull", "second", queue, "");
+    worker.send_request("pull", "first", queue, "");
+    worker.send_request("pull", "second", queue, "");
     // Its answer comes when both are in line.
-    worker.say("count", "c", queue, "");
-    assert_eq!(worker.hear().expect("a reply").count, Some(0));
-    drop(lost);
+    worker.send_request("count", "c", queue, "");
+    assert_eq!(worker.receive().expect("a reply").count, Some(0));
+    drop(lost_worker);
     for (id, body) in [("first", "0"), ("second", "1")] {
-        let reply = worker.hear().expect("a reply");
+        let reply = worker.receive().expect("a reply");
         assert_eq!(
-            (&*reply.id, pulled(reply.clone())),
+            (&*reply.id, body_and_duplications(reply.clone())),
             (id, (body.to_owned(), 1))
         );
     }
     assert_eq!(worker.pull("third", queue), ("2".to_owned(), 1));
 
     // A node that dies has no time to return anything: the others do when they give it up.
-    nodes.run(leader);
-    nodes.wait_until_all_serve();
+    nodes.start_node(leader);
+    nodes.wait_until_ready();
     nodes.kill(other);
     wait_for("return of what the dead node's client had", || {
-        let reply = sender.ask("count", "c", queue, "");
+        let reply = sender.request("count", "c", queue, "");
         (reply.count == Some(3)).then_some(()).ok_or(reply.count)
     });
     for number in &numbers[..3] {
@@ -314,75 +322,84 @@ fn what_a_lost_connection_had_stands_at_the_left_end_in_its_old_order() {
 }
 
 #[test]
-fn a_message_over_http_comes_back_in_time_and_one_that_json_can_not_say_is_unharmed() {
-    let nodes = nodes(1);
-    let address = port(&nodes, 0);
-    let ask = |method: &str, what: &str, form: Form, body: &[u8]| {
-        let path = format!("/queue/{what}");
-        let (status, answer) = http(address, method, &path, "", body);
+fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
+    let nodes = start_nodes(1);
+    let address = adf_address(&nodes, 0);
+    let request = |method: &str, target: &str, form: Form, body: &[u8]| {
+        let path = format!("/queue/{target}");
+        let (status, response) = http(address, method, &path, "", body);
         assert_eq!(status, 200);
-        form.reply(&answer).expect("a reply")
+        form.reply(&response).expect("a reply")
     };
-    let pushed = ask(
+    let pushed = request(
         "POST",
         "rpush.bin?queue=q&requestid=1",
         Form::Binary,
         b"\xff\0",
     );
-    assert_eq!(pushed.result, "ok", "a push makes the queue");
+    assert_eq!(pushed.result, "ok", "a push creates the queue");
     let pull = |form: Form, id: &str| {
-        let end = if form == Form::Json { "json" } else { "bin" };
-        let what = format!("pull.{end}?queue=q&requestid={id}");
-        ask("GET", &what, form, b"")
+        let extension = if form == Form::Json { "json" } else { "bin" };
+        let target = format!("pull.{extension}?queue=q&requestid={id}");
+        request("GET", &target, form, b"")
     };
-    let unsaid = pull(Form::Json, "a");
+    let refused = pull(Form::Json, "a");
     assert!(
-        unsaid.result.starts_with("the body is not valid UTF-8"),
-        "{unsaid:?}"
+        refused.result.starts_with("the body is not valid UTF-8"),
+        "{refused:?}"
     );
     let mut socket = Socket::open(address, Form::Json);
-    let unsaid = socket.ask("pull", "a", "q", "");
+    let refused = socket.request("pull", "a", "q", "");
     assert!(
-        unsaid.result.starts_with("the body is not valid UTF-8"),
-        "{unsaid:?}"
+        refused.result.starts_with("the body is not valid UTF-8"),
+        "{refused:?}"
     );
 
-    let held = pull(Form::Binary, "b");
+    let delivered = pull(Form::Binary, "b");
     assert_eq!(
-        (held.body.as_deref(), held.duplications),
+        (delivered.body.as_deref(), delivered.duplications),
         (Some(&b"\xff\0"[..]), Some(2))
     );
     let empty = pull(Form::Binary, "c");
     assert_eq!(empty.result, "the queue q is empty");
     // It has three seconds.
-    let again = wait_for("the message once more", || {
+    let redelivered = wait_for("the message once more", || {
         let reply = pull(Form::Binary, "c");
         match reply.result.as_str() {
             "ok" => Ok(reply),
             _ => Err(reply.result),
         }
     });
-    assert_eq!((again.message, again.duplications), (held.message, Some(3)));
-    let late = ask("POST", "delete.json?queue=q&requestid=b", Form::Json, b"");
-    assert_ne!(late.result, "ok", "somebody else has it");
-    let done = ask("GET", "delete.json?queue=q&requestid=c", Form::Json, b"");
-    assert_eq!(done.result, "ok");
+    assert_eq!(
+        (redelivered.message, redelivered.duplications),
+        (delivered.message, Some(3))
+    );
+    let stale_delete = request("POST", "delete.json?queue=q&requestid=b", Form::Json, b"");
+    assert_ne!(
+        stale_delete.result, "ok",
+        "another request has pulled the message"
+    );
+    let deleted = request("GET", "delete.json?queue=q&requestid=c", Form::Json, b"");
+    assert_eq!(deleted.result, "ok");
 }
 
 #[test]
-fn who_does_not_keep_to_the_protocol_is_told_or_let_go_and_web_pages_get_nothing() {
-    let nodes = nodes(1);
-    let address = port(&nodes, 0);
+fn protocol_violations_and_cross_origin_requests_are_rejected() {
+    let nodes = start_nodes(1);
+    let address = adf_address(&nodes, 0);
     let mut socket = Socket::open(address, Form::Binary);
-    let reply = socket.ask("pull", "1", "no name", "");
+    let reply = socket.request("pull", "1", "no name", "");
     assert!(reply.result.starts_with("invalid queue name"), "{reply:?}");
     socket.send(vec![42, 0, 1, b'i', 0, 1, b'q']);
-    assert_eq!(socket.hear().expect("a reply").result, "unknown action 42");
+    assert_eq!(
+        socket.receive().expect("a reply").result,
+        "unknown action 42"
+    );
     socket.send(vec![4, 0]);
-    assert_eq!(socket.hear(), Err(Some(CloseCode::Protocol)));
+    assert_eq!(socket.receive(), Err(Some(CloseCode::Protocol)));
     let mut socket = Socket::open(address, Form::Json);
     socket.send(b"hello".to_vec());
-    assert_eq!(socket.hear(), Err(Some(CloseCode::Protocol)));
+    assert_eq!(socket.receive(), Err(Some(CloseCode::Protocol)));
 
     let foreign = "origin: http://page.example\r\n";
     let (status, _) = http(
@@ -397,7 +414,7 @@ fn who_does_not_keep_to_the_protocol_is_told_or_let_go_and_web_pages_get_nothing
     let mut request = url.into_client_request().expect("a request");
     let origin = HeaderValue::from_static("http://page.example");
     request.headers_mut().insert("origin", origin);
-    let stream = TcpStream::connect(address).expect("it listens");
+    let stream = TcpStream::connect(address).expect("the server is listening");
     assert!(tungstenite::client(request, stream).is_err());
     for (method, path, expected) in [
         ("GET", "/queue/rpush.json?queue=q&requestid=1", 405),
@@ -410,10 +427,10 @@ fn who_does_not_keep_to_the_protocol_is_told_or_let_go_and_web_pages_get_nothing
 
 #[test]
 fn a_pull_that_is_repeated_while_it_waits_is_refused() {
-    let nodes = nodes(1);
+    let nodes = start_nodes(1);
     let client = || Client::Http(&nodes, Form::Json, 0);
-    client().does("createqueue", "1", "q", "");
-    let address = port(&nodes, 0);
+    client().expect_ok("createqueue", "1", "q", "");
+    let address = adf_address(&nodes, 0);
     let pull = move || {
         http(
             address,
@@ -429,15 +446,18 @@ fn a_pull_that_is_repeated_while_it_waits_is_refused() {
         let both = String::from_utf8([pull(), first.join().unwrap()].concat()).unwrap();
         both.contains("still in progress").then_some(()).ok_or(both)
     });
-    client().does("rpush", "2", "q", "hello");
-    assert_eq!(pulled(client().ask("pull", "same", "q", "")).0, "hello");
+    client().expect_ok("rpush", "2", "q", "hello");
+    assert_eq!(
+        body_and_duplications(client().request("pull", "same", "q", "")).0,
+        "hello"
+    );
 }
 
 #[test]
-fn the_original_client_is_served_and_pages_and_link_checkers_change_nothing() {
-    let nodes = nodes(1);
-    let address = port(&nodes, 0);
-    let mut stream = TcpStream::connect(address).expect("it listens");
+fn the_original_adf_client_works_and_head_and_cross_site_requests_change_nothing() {
+    let nodes = start_nodes(1);
+    let address = adf_address(&nodes, 0);
+    let mut stream = TcpStream::connect(address).expect("the server is listening");
     let handshake = "GET /queue/bin HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
     stream.write_all(handshake.as_bytes()).expect("written");

@@ -4,8 +4,8 @@ use std::{fs, process::Command, time::Duration};
 
 use serde_json::{Value, json};
 use trellis_testkit::{
-    admin::{ask, get},
-    process::{Cluster, temporary_folder, trellis_binary},
+    admin::{get, http_request},
+    process::{Cluster, temporary_dir, trellis_binary},
 };
 use trellis_tests::user::user;
 
@@ -18,26 +18,26 @@ const PROJECT: &str = "\u{feff}[[queues.producers]]\r\nbinding = \"MAIL\"\r\nque
 fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start(&binary, 1).expect("a cluster");
-    let folder = temporary_folder().expect("a folder");
-    let file = folder.path().join("project.toml");
+    let dir = temporary_dir().expect("a directory");
+    let file = dir.path().join("project.toml");
     fs::write(&file, PROJECT).expect("written");
-    let apply = |more: &[&str]| {
-        let said = Command::new(&binary)
+    let apply = |extra_args: &[&str]| {
+        let output = Command::new(&binary)
             .arg("apply")
             .arg("-f")
             .arg(&file)
-            .args(more)
+            .args(extra_args)
             .env("TRELLIS_API", cluster.api_address(0).to_string())
             .output()
-            .expect("it can be run");
-        let out = String::from_utf8_lossy(&said.stdout).into_owned();
+            .expect("the command starts");
+        let out = String::from_utf8_lossy(&output.stdout).into_owned();
         (
-            said.status.code(),
-            out + &String::from_utf8_lossy(&said.stderr),
+            output.status.code(),
+            out + &String::from_utf8_lossy(&output.stderr),
         )
     };
     let queues = || {
-        let list = get(cluster.api_address(0), "/v1/queues").expect("an answer");
+        let list = get(cluster.api_address(0), "/v1/queues").expect("a response");
         let list: Value = serde_json::from_str(&list).expect("JSON");
         let queues = list["queues"].as_array().expect("queues").iter();
         let managed = queues.filter(|queue| queue["managed"] == true);
@@ -56,9 +56,9 @@ fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
     assert_eq!(apply(&[]), (Some(0), done));
     assert_eq!(queues(), ["failed", "mail", "orders"]);
 
-    let (code, told) = apply(&["--json"]);
-    let told: Value = serde_json::from_str(&told).expect("JSON");
-    let changes = told["queues"].as_array().expect("queues").iter();
+    let (code, printed) = apply(&["--json"]);
+    let printed: Value = serde_json::from_str(&printed).expect("JSON");
+    let changes = printed["queues"].as_array().expect("queues").iter();
     let changes: Vec<_> = changes.map(|queue| queue["change"].clone()).collect();
     assert_eq!(
         (code, json!(changes)),
@@ -66,50 +66,52 @@ fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
     );
 
     fs::write(&file, PROJECT.replace("= 7", "= 2")).expect("written");
-    let (_, told) = apply(&[]);
+    let (_, printed) = apply(&[]);
     assert!(
-        told.contains("queue mail: changed: max_retries 7 -> 2\n"),
-        "{told}"
+        printed.contains("queue mail: changed: max_retries 7 -> 2\n"),
+        "{printed}"
     );
     fs::write(&file, PROJECT.replace("\"failed\"", "\"mail\"")).expect("written");
-    let (code, told) = apply(&[]);
+    let (code, printed) = apply(&[]);
     assert_eq!(code, Some(1));
     assert!(
-        told.contains("mail: ") && told.contains("dead_letter_loop"),
-        "{told}"
+        printed.contains("mail: ") && printed.contains("dead_letter_loop"),
+        "{printed}"
     );
     fs::write(&file, "[[queue]]\nnam = \"x\"").expect("written");
-    let (code, told) = apply(&[]);
+    let (code, printed) = apply(&[]);
     assert_eq!(code, Some(64));
-    assert!(told.contains("project.toml: line "), "{told}");
+    assert!(printed.contains("project.toml: line "), "{printed}");
 }
 
 /// A queue that is there has all that the file says of it, whatever was refused before or after it.
 #[test]
-fn a_file_that_is_refused_half_way_leaves_no_queue_with_other_rules() {
+fn a_partly_refused_file_leaves_no_queue_with_the_wrong_settings() {
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start(&binary, 1).expect("a cluster");
-    let folder = temporary_folder().expect("a folder");
-    let file = folder.path().join("project.toml");
+    let dir = temporary_dir().expect("a directory");
+    let file = dir.path().join("project.toml");
     let apply = |text: &str| {
         fs::write(&file, text).expect("written");
         let mut apply = Command::new(&binary);
         apply.arg("apply").arg("-f").arg(&file);
         apply.env("TRELLIS_API", cluster.api_address(0).to_string());
-        let said = apply.output().expect("it can be run");
-        let why = String::from_utf8_lossy(&said.stderr).into_owned();
-        (said.status.code(), why)
+        let output = apply.output().expect("the command starts");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        (output.status.code(), stderr)
     };
-    let rules = |queue: &str| {
+    let current_settings = |queue: &str| {
         let path = format!("/v1/queues/{queue}");
         let address = cluster.api_address(0);
-        let found = ask(address, "GET", &path, "", Duration::from_secs(10)).expect("an answer");
-        let said: Value = serde_json::from_str(&found.body).expect("JSON");
-        let rules = ["max_retries", "dead_letter_queue"].map(|name| said["settings"][name].clone());
+        let found =
+            http_request(address, "GET", &path, "", Duration::from_secs(10)).expect("a response");
+        let output: Value = serde_json::from_str(&found.body).expect("JSON");
+        let current_settings =
+            ["max_retries", "dead_letter_queue"].map(|name| output["settings"][name].clone());
         match found.status {
-            200 => Some(rules),
+            200 => Some(current_settings),
             _ => {
-                assert_eq!(said["code"], "queue_not_found");
+                assert_eq!(output["code"], "queue_not_found");
                 None
             }
         }
@@ -124,42 +126,48 @@ fn a_file_that_is_refused_half_way_leaves_no_queue_with_other_rules() {
     };
     let text = |refused: Option<usize>| {
         let next = names.iter().skip(1).chain(["failed"].iter());
-        let each = names.iter().zip(next).enumerate();
-        let each = each.map(|(at, (name, next))| {
+        let sections = names.iter().zip(next).enumerate();
+        let sections = sections.map(|(index, (name, next))| {
             // More than a queue may forgive.
-            let retries = if refused == Some(at) { 1_001 } else { 7 };
+            let retries = if refused == Some(index) { 1_001 } else { 7 };
             queue(name, retries, next)
         });
-        each.collect::<String>()
+        sections.collect::<String>()
     };
-    let sound = |at: usize| {
-        let next = names.get(at + 1).unwrap_or(&"failed");
+    let expected_settings = |index: usize| {
+        let next = names.get(index + 1).unwrap_or(&"failed");
         [json!(7), json!(next)]
     };
     for refused in (0..names.len()).rev() {
-        let (code, why) = apply(&text(Some(refused)));
-        assert_eq!(code, Some(1), "{why}");
-        assert!(why.contains(&format!("{}: ", names[refused])), "{why}");
-        for (at, name) in names.iter().enumerate() {
-            let found = rules(name);
+        let (code, stderr) = apply(&text(Some(refused)));
+        assert_eq!(code, Some(1), "{stderr}");
+        assert!(
+            stderr.contains(&format!("{}: ", names[refused])),
+            "{stderr}"
+        );
+        for (index, name) in names.iter().enumerate() {
+            let found = current_settings(name);
             assert!(
-                found.is_none() || found == Some(sound(at)),
+                found.is_none() || found == Some(expected_settings(index)),
                 "{name}: {found:?}"
             );
         }
     }
     assert_eq!(apply(&text(None)).0, Some(0));
-    for (at, name) in names.iter().enumerate() {
-        assert_eq!(rules(name), Some(sound(at)));
+    for (index, name) in names.iter().enumerate() {
+        assert_eq!(current_settings(name), Some(expected_settings(index)));
     }
 
-    let round = queue("x", 1, "y") + &queue("y", 1, "x");
-    let (code, why) = apply(&round);
-    assert!(code == Some(1) && why.contains("dead_letter_loop"), "{why}");
-    assert_eq!((rules("x"), rules("y")), (None, None));
+    let cycle = queue("x", 1, "y") + &queue("y", 1, "x");
+    let (code, stderr) = apply(&cycle);
+    assert!(
+        code == Some(1) && stderr.contains("dead_letter_loop"),
+        "{stderr}"
+    );
+    assert_eq!((current_settings("x"), current_settings("y")), (None, None));
 }
 
-const MORE: &str = r#"
+const WEBHOOK_AND_SCHEDULES: &str = r#"
 [[queues.consumers]]
 queue = "hooks"
 url = "http://127.0.0.1:1/in"
@@ -185,55 +193,56 @@ fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
     let binary = trellis_binary().expect("the binary was built");
     // Nothing is sent there, for there is no message.
     let settings = [("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
-    let cluster = Cluster::start_in(&binary, 1, &settings).expect("a cluster");
-    let folder = temporary_folder().expect("a folder");
-    let file = folder.path().join("project.toml");
-    let apply = |text: &str, more: &[&str]| {
+    let cluster = Cluster::start_with_env(&binary, 1, &settings).expect("a cluster");
+    let dir = temporary_dir().expect("a directory");
+    let file = dir.path().join("project.toml");
+    let apply = |text: &str, extra_args: &[&str]| {
         fs::write(&file, text).expect("written");
-        let said = Command::new(&binary)
+        let output = Command::new(&binary)
             .arg("apply")
             .arg("-f")
             .arg(&file)
-            .args(more)
+            .args(extra_args)
             .env("TRELLIS_API", cluster.api_address(0).to_string())
             .output()
-            .expect("it can be run");
-        assert!(said.status.success(), "{said:?}");
-        String::from_utf8_lossy(&said.stdout).into_owned()
+            .expect("the command starts");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let report = "schedule report: new: body {\"kind\":\"daily\"}, cron 0 9 * * *, queue reports, zone Europe/Berlin\n";
-    let planned = apply(MORE, &["--dry-run"]);
+    let planned = apply(WEBHOOK_AND_SCHEDULES, &["--dry-run"]);
     assert!(planned.contains(report), "{planned}");
     assert!(
         planned.ends_with("dry run: 3 to change, 1 unchanged\n"),
         "{planned}"
     );
-    let done = apply(MORE, &[]);
+    let applied = apply(WEBHOOK_AND_SCHEDULES, &[]);
     assert!(
-        done.contains(report) && done.contains("are signed with whsec_"),
-        "{done}"
+        applied.contains(report) && applied.contains("are signed with whsec_"),
+        "{applied}"
     );
     assert!(
-        done.contains("schedule opening: skipped: its time is in the past\n"),
-        "{done}"
+        applied.contains("schedule opening: skipped: its time is in the past\n"),
+        "{applied}"
     );
-    let again = apply(MORE, &[]);
+    let again = apply(WEBHOOK_AND_SCHEDULES, &[]);
     assert!(again.ends_with("0 changed, 4 unchanged\n"), "{again}");
-    let later = apply(&MORE.replace("0 9 *", "0 10 *"), &[]);
+    let later = apply(&WEBHOOK_AND_SCHEDULES.replace("0 9 *", "0 10 *"), &[]);
     let expected = "schedule report: changed: cron 0 9 * * * -> 0 10 * * *\n";
     assert!(later.contains(expected), "{later}");
 
     // What somebody has set by hand, and the file does not name, stays though the rest changes.
-    let by_hand = r#"{"cron": "0 9 * * *", "zone": "Asia/Tokyo", "queue": "reports",
+    let manual_schedule = r#"{"cron": "0 9 * * *", "zone": "Asia/Tokyo", "queue": "reports",
         "body": {"n": 12345678901234567890123}, "priority": 7, "missed": "skip", "paused": true}"#;
-    let ann = user(&cluster, 0);
-    let put = ann.answer("PUT", "/schedules/report", &[], by_hand);
+    let client = user(&cluster, 0);
+    let put = client.request_raw("PUT", "/schedules/report", &[], manual_schedule);
     assert_eq!(put.status, 200, "{}", put.body);
-    let short = "[[schedules]]\nname = \"report\"\ncron = \"0 7 * * *\"\nqueue = \"reports\"\n";
-    let told = apply(short, &[]);
+    let minimal_file =
+        "[[schedules]]\nname = \"report\"\ncron = \"0 7 * * *\"\nqueue = \"reports\"\n";
+    let printed = apply(minimal_file, &[]);
     let expected = "schedule report: changed: cron 0 9 * * * -> 0 7 * * *\n";
-    assert!(told.contains(expected), "{told}");
-    let shown = ann.answer("GET", "/schedules/report", &[], "").body;
+    assert!(printed.contains(expected), "{printed}");
+    let shown = client.request_raw("GET", "/schedules/report", &[], "").body;
     for kept in [
         r#""cron":"0 7 * * *""#,
         r#""zone":"Asia/Tokyo""#,
@@ -245,6 +254,6 @@ fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
         assert!(shown.contains(kept), "{kept} is not in {shown}");
     }
     // What it does name counts.
-    let told = apply(&format!("{short}paused = false\n"), &[]);
-    assert!(told.contains("paused true -> false"), "{told}");
+    let printed = apply(&format!("{minimal_file}paused = false\n"), &[]);
+    assert!(printed.contains("paused true -> false"), "{printed}");
 }

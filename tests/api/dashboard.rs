@@ -5,27 +5,34 @@ use std::process::{Command, Stdio};
 use trellis_testkit::process::{Cluster, trellis_binary};
 
 #[test]
-fn people_see_and_change_in_a_browser_what_is_in_the_cluster() {
+fn the_browser_suite_passes() {
     // A receiver of webhooks is on this machine.
     let settings = [("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
     let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::start_in(&binary, 3, &settings);
+    let cluster = Cluster::start_with_env(&binary, 3, &settings);
     let cluster = cluster.expect("a cluster");
-    let of_all = |what: &dyn Fn(u16) -> String| {
-        let all: Vec<String> = (0..cluster.nodes()).map(what).collect();
+    let join_nodes = |describe: &dyn Fn(u16) -> String| {
+        let all: Vec<String> = (0..cluster.nodes()).map(describe).collect();
         all.join(" ")
     };
     let pid = |node| cluster.pid(node).expect("a process").as_raw_nonzero();
-    let told = Command::new("sh")
+    let output = Command::new("sh")
         .args(["dashboard/run.sh", "stories.js"])
-        .env("API", of_all(&|node| cluster.api_address(node).to_string()))
-        .env("PIDS", of_all(&|node| pid(node).to_string()))
+        .env(
+            "API",
+            join_nodes(&|node| cluster.api_address(node).to_string()),
+        )
+        .env("PIDS", join_nodes(&|node| pid(node).to_string()))
         .env("BEANSTALKD", cluster.address(1).to_string())
         .stdin(Stdio::null())
         .output()
         .expect("sh runs");
-    let said = String::from_utf8_lossy(&told.stdout);
-    let errors = String::from_utf8_lossy(&told.stderr);
-    assert!(told.status.success(), "{said}\n{errors}\n{}", cluster.log());
-    println!("{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.success(),
+        "{stdout}\n{errors}\n{}",
+        cluster.log()
+    );
+    println!("{stdout}");
 }

@@ -9,8 +9,8 @@ use std::{
 
 use serde_json::json;
 use trellis_testkit::{
-    admin::ask_as,
-    process::{Cluster, free_port, temporary_folder, trellis_binary},
+    admin::http_request_with_headers,
+    process::{Cluster, free_port, temporary_dir, trellis_binary},
 };
 use trellis_tests::{user::user, wait_for};
 
@@ -25,9 +25,9 @@ impl Drop for Nginx {
 #[test]
 fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
     let settings = [("TRELLIS_API_HOSTS", "ops.example")];
-    let cluster =
-        Cluster::start_in(&trellis_binary().expect("a binary"), 1, &settings).expect("a node");
-    user(&cluster, 0).does("PUT", "/queues/schedule%2Freport", json!({}));
+    let cluster = Cluster::start_with_env(&trellis_binary().expect("a binary"), 1, &settings)
+        .expect("a node");
+    user(&cluster, 0).expect_ok("PUT", "/queues/schedule%2Freport", json!({}));
 
     let manual = include_str!("../../docs/dashboard.md");
     let location = manual
@@ -37,8 +37,8 @@ fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
     let location = location
         .expect("an nginx block")
         .replace("127.0.0.1:11303", &cluster.api_address(0).to_string());
-    let (folder, port) = (
-        temporary_folder().expect("a directory"),
+    let (dir, port) = (
+        temporary_dir().expect("a directory"),
         free_port().expect("a port"),
     );
     let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -48,11 +48,11 @@ fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
         "daemon off; master_process off; pid pid; events {{}}\n\
          http {{ access_log off; {temporary} server {{ listen 127.0.0.1:{port}; {location} }} }}"
     );
-    fs::write(folder.path().join("nginx.conf"), config).expect("written");
+    fs::write(dir.path().join("nginx.conf"), config).expect("written");
     let mut nginx = Command::new("nginx");
     nginx
         .arg("-p")
-        .arg(folder.path())
+        .arg(dir.path())
         .args(["-e", "stderr", "-c", "nginx.conf"]);
     let _nginx = Nginx(nginx.spawn().expect("nginx is installed"));
     let proxy = SocketAddr::from(([127, 0, 0, 1], port));
@@ -72,8 +72,9 @@ fn the_dashboard_and_the_api_work_under_a_path_and_a_host_name() {
             format!("/ops/trellis/{path}"),
             [("Host", host.as_str()), ("Origin", &origin)],
         );
-        let response = ask_as(proxy, method, &path, &headers, "", Duration::from_secs(30))
-            .expect("a response");
+        let response =
+            http_request_with_headers(proxy, method, &path, &headers, "", Duration::from_secs(30))
+                .expect("a response");
         assert_eq!(
             response.status, status,
             "{method} {path}: {}",

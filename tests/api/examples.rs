@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderName};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use standardwebhooks::Webhook;
-use trellis_testkit::process::{temporary_folder, trellis_binary, without_settings};
+use trellis_testkit::process::{clean_command, temporary_dir, trellis_binary};
 use trellis_tests::{
     receiver::{Reaction, Receiver},
     wait_for,
@@ -44,7 +44,7 @@ fn documented_examples_work_in_order() {
     let Some(directory) = env::var_os(DIRECTORY) else {
         return rerun_in_namespace();
     };
-    let receiver = Receiver::start(|_| Reaction::Answer(200, ""));
+    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
     let shell = Shell::new(directory.into());
     let _cluster = readme(&shell);
     queue_guide(&shell, &receiver);
@@ -67,7 +67,7 @@ fn rerun_in_namespace() {
         .status();
     assert!(download.expect("Go is installed").success());
 
-    let directory = temporary_folder().expect("a temporary directory");
+    let directory = temporary_dir().expect("a temporary directory");
     let status = unshare("sh")
         .args(["-c", r#"ip link set lo up && exec "$@""#, "sh"])
         .arg(env::current_exe().expect("the test binary"))
@@ -203,7 +203,9 @@ fn webhook_guide(shell: &Shell, receiver: &Receiver) {
         .split_whitespace()
         .find(|word| word.starts_with("whsec_"));
     let secret = secret.unwrap_or_else(|| panic!("no secret in {output}"));
-    let delivery = wait_for("webhook", || receiver.seen().pop().ok_or("no request"));
+    let delivery = wait_for("webhook", || {
+        receiver.deliveries().pop().ok_or("no request")
+    });
     assert_eq!(delivery.body, br#"{"order": 17}"#);
     let mut headers = HeaderMap::new();
     for (name, value) in &delivery.headers {
@@ -294,7 +296,7 @@ impl Shell {
     }
 
     fn command(&self, script: &str) -> Command {
-        let mut command = without_settings(Path::new("bash"));
+        let mut command = clean_command(Path::new("bash"));
         command
             .args(["-e", "-o", "pipefail", "-c"])
             .arg(format!("{PROFILE}\n{script}"))

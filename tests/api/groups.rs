@@ -4,8 +4,8 @@ use std::{fs, io::Write, net::TcpStream, process::Command, thread, time::Instant
 
 use serde_json::{Value, json};
 use trellis_testkit::{
-    admin::ask,
-    process::{Cluster, temporary_folder, trellis_binary},
+    admin::http_request,
+    process::{Cluster, temporary_dir, trellis_binary},
 };
 use trellis_tests::{
     user::{User, text, user},
@@ -14,79 +14,89 @@ use trellis_tests::{
 use tungstenite::Message;
 
 /// Nodes 0 to 2 are group 0, nodes 3 to 5 group 1, which owns what begins with `b.`.
-fn cluster() -> Cluster {
+fn start_cluster() -> Cluster {
     let binary = trellis_binary().expect("the binary was built");
     let settings = [("TRELLIS_API_AUTH", "remote")];
-    let cluster = Cluster::start_groups_in(&binary, (2, 3), &settings).expect("two groups");
-    let order = r#"{"pattern":"b.*","groups":[1]}"#;
-    let patience = std::time::Duration::from_secs(30);
-    let placed = ask(
+    let cluster = Cluster::start_groups_with_env(&binary, (2, 3), &settings).expect("two groups");
+    let rule = r#"{"pattern":"b.*","groups":[1]}"#;
+    let timeout = std::time::Duration::from_secs(30);
+    let placed = http_request(
         cluster.admin_address(4),
         "POST",
         "/v1/routing",
-        order,
-        patience,
+        rule,
+        timeout,
     );
-    let placed = placed.expect("an answer");
+    let placed = placed.expect("a response");
     assert_eq!(placed.status, 200, "{}", placed.body);
     cluster
 }
 
 /// Group 1 gives ids from here on.
-const SECOND: u64 = 1 << 44;
+const GROUP_1_BASE_ID: u64 = 1 << 44;
 
-fn number(id: &Value) -> u64 {
+fn id_number(id: &Value) -> u64 {
     let number = text(id).strip_prefix("msg_").map(str::parse);
     number.expect("an id").expect("a number")
 }
 
 /// What is told of one cluster.
-type Part = fn(&Cluster);
+type Check = fn(&Cluster);
 
 #[test]
-fn any_node_has_all_queues() {
-    let cluster = cluster();
-    let at = |node| user(&cluster, node);
+fn any_node_serves_the_queues_of_all_groups() {
+    let cluster = start_cluster();
+    let client_at = |node| user(&cluster, node);
 
     // A queue is made where its name belongs.
-    for (asked, queue) in [(0, "b.mail"), (1, "b.dead"), (3, "mail"), (4, "dead")] {
+    for (first_node, queue) in [(0, "b.mail"), (1, "b.dead"), (3, "mail"), (4, "dead")] {
         let path = format!("/queues/{queue}");
-        at(asked).does("PUT", &path, json!({"retry_delay_s": 0}));
-        let sent = at(5 - asked).does("POST", &format!("{path}/messages"), json!({"body": 1}));
+        client_at(first_node).expect_ok("PUT", &path, json!({"retry_delay_s": 0}));
+        let sent = client_at(5 - first_node).expect_ok(
+            "POST",
+            &format!("{path}/messages"),
+            json!({"body": 1}),
+        );
         assert_eq!(
-            number(&sent["messages"][0]["id"]) > SECOND,
+            id_number(&sent["messages"][0]["id"]) > GROUP_1_BASE_ID,
             queue.starts_with("b.")
         );
         for node in 0..6 {
-            assert_eq!(at(node).does("GET", &path, Value::Null)["ready"], 1);
+            assert_eq!(
+                client_at(node).expect_ok("GET", &path, Value::Null)["ready"],
+                1
+            );
         }
-        let taken = at(asked).does("POST", &format!("{path}/pull"), json!({}));
-        let lease = text(&taken["messages"][0]["lease_id"]);
-        let settled =
-            at(5 - asked).does("POST", &format!("{path}/settle"), json!({ "ack": [lease] }));
+        let pulled = client_at(first_node).expect_ok("POST", &format!("{path}/pull"), json!({}));
+        let lease = text(&pulled["messages"][0]["lease_id"]);
+        let settled = client_at(5 - first_node).expect_ok(
+            "POST",
+            &format!("{path}/settle"),
+            json!({ "ack": [lease] }),
+        );
         assert_eq!(settled["results"][&lease]["status"], "done");
     }
-    versions_and_keys_count_on_the_way(at(1));
-    let parts: [(&str, Part); 9] = [
-        ("waiting", somebody_waits_for_another_group),
-        ("long answers", what_is_long_comes_whole),
-        ("mistakes", mistakes_are_told_as_on_one_node),
-        ("rights", a_token_opens_no_more_elsewhere),
-        ("lists", lists_have_what_all_groups_have),
-        ("batches", a_worker_gets_batches_of_both),
-        ("tokens", tokens_and_schedules_are_everywhere),
-        ("commands", commands_know_all_groups),
-        ("a lost group", one_group_goes_on_without_the_other),
+    check_etags_and_idempotency_keys(client_at(1));
+    let checks: [(&str, Check); 9] = [
+        ("waiting", check_long_polls),
+        ("long answers", check_large_responses),
+        ("mistakes", check_errors),
+        ("rights", check_permissions),
+        ("lists", check_merged_lists),
+        ("batches", check_websocket_worker),
+        ("tokens", check_tokens_and_schedules),
+        ("commands", check_cli),
+        ("a lost group", check_loss_of_a_group),
     ];
-    for (what, part) in parts {
-        let begin = Instant::now();
-        part(&cluster);
-        println!("{what}: {:?}", begin.elapsed());
+    for (name, check) in checks {
+        let started_at = Instant::now();
+        check(&cluster);
+        println!("{name}: {:?}", started_at.elapsed());
     }
 }
 
-fn versions_and_keys_count_on_the_way(ann: User<'_>) {
-    let shown = ann.answer("GET", "/queues/b.mail", &[], "");
+fn check_etags_and_idempotency_keys(client: User<'_>) {
+    let shown = client.request_raw("GET", "/queues/b.mail", &[], "");
     let tag = shown.head.lines().find_map(|line| {
         let (name, value) = line.split_once(": ")?;
         name.eq_ignore_ascii_case("etag").then(|| value.to_owned())
@@ -94,7 +104,7 @@ fn versions_and_keys_count_on_the_way(ann: User<'_>) {
     let tag = tag.expect("an ETag");
     let change = |tag: &str| {
         let headers = [("If-Match", tag)];
-        ann.ask_with(
+        client.request_with_headers(
             "PATCH",
             "/queues/b.mail",
             &headers,
@@ -106,7 +116,7 @@ fn versions_and_keys_count_on_the_way(ann: User<'_>) {
 
     let send = |body| {
         let key = [("Idempotency-Key", "order-17")];
-        ann.ask_with(
+        client.request_with_headers(
             "POST",
             "/queues/b.mail/messages",
             &key,
@@ -116,66 +126,69 @@ fn versions_and_keys_count_on_the_way(ann: User<'_>) {
     let (first, again) = (send(17), send(17));
     assert_eq!((first.0, &first), (200, &again), "it is sent once");
     assert_eq!(send(18).1["code"], "key_reused");
-    ann.does("POST", "/queues/b.mail/pull", json!({"timeout_s": 3600}));
+    client.expect_ok("POST", "/queues/b.mail/pull", json!({"timeout_s": 3600}));
 }
 
-fn somebody_waits_for_another_group(cluster: &Cluster) {
-    let waiting = |expected: i64| {
+fn check_long_polls(cluster: &Cluster) {
+    let wait_for_waiters = |expected: i64| {
         wait_for("a number of waiting workers", || {
-            let queue = user(cluster, 4).does("GET", "/queues/b.mail", Value::Null);
+            let queue = user(cluster, 4).expect_ok("GET", "/queues/b.mail", Value::Null);
             (queue["waiting"] == expected).then_some(()).ok_or(queue)
         });
     };
-    let mut gone = TcpStream::connect(cluster.api_address(0)).expect("it listens");
+    let mut abandoned =
+        TcpStream::connect(cluster.api_address(0)).expect("the server is listening");
     let body = r#"{"wait_s": 60}"#;
     let request = format!(
         "POST /v1/queues/b.mail/pull HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    gone.write_all(request.as_bytes()).expect("it reads");
-    waiting(1);
-    drop(gone);
-    waiting(0);
+    abandoned
+        .write_all(request.as_bytes())
+        .expect("the write succeeds");
+    wait_for_waiters(1);
+    drop(abandoned);
+    wait_for_waiters(0);
     let pulled = thread::scope(|scope| {
-        let wanted = json!({"wait_s": 60});
-        let pull = || user(cluster, 1).does("POST", "/queues/b.mail/pull", wanted);
+        let options = json!({"wait_s": 60});
+        let pull = || user(cluster, 1).expect_ok("POST", "/queues/b.mail/pull", options);
         let pulled = scope.spawn(pull);
-        waiting(1);
-        user(cluster, 2).does("POST", "/queues/b.mail/messages", json!({"body": "late"}));
-        pulled.join().expect("an answer")
+        wait_for_waiters(1);
+        user(cluster, 2).expect_ok("POST", "/queues/b.mail/messages", json!({"body": "late"}));
+        pulled.join().expect("a response")
     });
     let message = &pulled["messages"][0];
     assert_eq!(
         (&message["body"], &message["attempt"]),
         (&json!("late"), &json!(1)),
-        "who has gone got nothing: {pulled}"
+        "the disconnected client must not get the message: {pulled}"
     );
 }
 
 /// More than gRPC takes in one message unless it is told otherwise.
-fn what_is_long_comes_whole(cluster: &Cluster) {
-    let ann = user(cluster, 2);
-    ann.does("PUT", "/queues/b.long", json!({}));
-    let long = "x".repeat(125_000);
-    let two = json!({"messages": [{"body": long}, {"body": long}]});
+fn check_large_responses(cluster: &Cluster) {
+    let client = user(cluster, 2);
+    client.expect_ok("PUT", "/queues/b.long", json!({}));
+    let body = "x".repeat(125_000);
+    let batch = json!({"messages": [{"body": body}, {"body": body}]});
     for _ in 0..18 {
-        ann.does("POST", "/queues/b.long/messages", two.clone());
+        client.expect_ok("POST", "/queues/b.long/messages", batch.clone());
     }
-    let pulled = ann.does("POST", "/queues/b.long/pull", json!({"max": 100}));
+    let pulled = client.expect_ok("POST", "/queues/b.long/pull", json!({"max": 100}));
     let messages = pulled["messages"].as_array().expect("messages");
-    let bodies = messages.iter().map(|it| text(&it["body"]).len());
+    let bodies = messages.iter().map(|message| text(&message["body"]).len());
     assert_eq!(bodies.collect::<Vec<_>>(), [125_000; 36]);
-    let all = ann.does("POST", "/queues/b.long/selections", json!({"all": true}));
+    let all = client.expect_ok("POST", "/queues/b.long/selections", json!({"all": true}));
     let selection = text(&all["selection"]);
-    ann.does(
+    client.expect_ok(
         "DELETE",
         &format!("/queues/b.long?selection={selection}"),
         Value::Null,
     );
 }
 
-fn mistakes_are_told_as_on_one_node(cluster: &Cluster) {
-    for (method, path, body, expect) in [
+fn check_errors(cluster: &Cluster) {
+    for (method, path, body, expected) in [
         (
             "GET",
             "/queues/b.none",
@@ -203,12 +216,12 @@ fn mistakes_are_told_as_on_one_node(cluster: &Cluster) {
         ("PUT", "/queues/b.%20", json!({}), (400, "malformed")),
     ] {
         for node in [0, 3] {
-            let (status, code) = user(cluster, node).fails(method, path, body.clone());
-            assert_eq!((status, &*code), expect, "{method} {path} at {node}");
+            let (status, code) = user(cluster, node).expect_error(method, path, body.clone());
+            assert_eq!((status, &*code), expected, "{method} {path} at {node}");
         }
     }
     // Messages don't go from one group to another.
-    let take = json!({"action": "move", "to": "mail", "all": true});
+    let move_action = json!({"action": "move", "to": "mail", "all": true});
     for (method, path, body, field) in [
         (
             "PATCH",
@@ -222,46 +235,46 @@ fn mistakes_are_told_as_on_one_node(cluster: &Cluster) {
             json!({"dead_letter_queue": "b.dead"}),
             "dead_letter_queue",
         ),
-        ("POST", "/queues/b.mail/actions", take, "to"),
+        ("POST", "/queues/b.mail/actions", move_action, "to"),
     ] {
         for node in [1, 4] {
-            let (status, said) = user(cluster, node).ask(method, path, &body);
+            let (status, response) = user(cluster, node).request(method, path, &body);
             assert_eq!(
-                (status, &said["code"]),
+                (status, &response["code"]),
                 (422, &json!("contradiction")),
-                "{said}"
+                "{response}"
             );
-            assert_eq!(said["field"], field);
+            assert_eq!(response["field"], field);
             assert!(
-                text(&said["detail"]).contains("trellis tubes place"),
-                "{said}"
+                text(&response["detail"]).contains("trellis tubes place"),
+                "{response}"
             );
         }
     }
     let settings = json!({"dead_letter_queue": "b.dead"});
-    user(cluster, 0).does("PATCH", "/queues/b.mail", settings);
+    user(cluster, 0).expect_ok("PATCH", "/queues/b.mail", settings);
 }
 
 /// Its id, and the header that brings it.
-fn token(ann: User<'_>, rights: &[&str]) -> (String, String) {
-    let made = ann.does("POST", "/tokens", json!({"name": "bob", "rights": rights}));
+fn create_token(client: User<'_>, rights: &[&str]) -> (String, String) {
+    let created = client.expect_ok("POST", "/tokens", json!({"name": "bob", "rights": rights}));
     (
-        text(&made["id"]),
-        format!("Bearer {}", text(&made["token"])),
+        text(&created["id"]),
+        format!("Bearer {}", text(&created["token"])),
     )
 }
 
 /// Whoever comes through a proxy is asked for a token.
-fn remote(bearer: &str) -> [(&str, &str); 2] {
+fn proxied_headers(bearer: &str) -> [(&str, &str); 2] {
     [("X-Forwarded-For", "10.0.0.7"), ("Authorization", bearer)]
 }
 
 /// The asked node knows who it is; what he may do counts at the other one, too.
-fn a_token_opens_no_more_elsewhere(cluster: &Cluster) {
-    let ann = user(cluster, 0);
-    let (_, bearer) = token(ann, &["produce:b.mail", "admin:b.own"]);
-    let headers = remote(&bearer);
-    for (method, path, body, expect) in [
+fn check_permissions(cluster: &Cluster) {
+    let client = user(cluster, 0);
+    let (_, bearer) = create_token(client, &["produce:b.mail", "admin:b.own"]);
+    let headers = proxied_headers(&bearer);
+    for (method, path, body, expected) in [
         ("POST", "/queues/b.mail/messages", json!({"body": 1}), 200),
         ("POST", "/queues/b.mail/pull", json!({}), 403),
         ("PUT", "/queues/b.own", json!({}), 200),
@@ -278,117 +291,129 @@ fn a_token_opens_no_more_elsewhere(cluster: &Cluster) {
             200,
         ),
     ] {
-        let (status, said) = ann.ask_with(method, path, &headers, &body);
-        assert_eq!(status, expect, "{method} {path} {body}: {said}");
+        let (status, response) = client.request_with_headers(method, path, &headers, &body);
+        assert_eq!(status, expected, "{method} {path} {body}: {response}");
     }
-    let nobody = [("X-Forwarded-For", "10.0.0.7")];
-    let refused = ann.ask_with("GET", "/queues/b.mail", &nobody, &Value::Null);
+    let without_token = [("X-Forwarded-For", "10.0.0.7")];
+    let refused =
+        client.request_with_headers("GET", "/queues/b.mail", &without_token, &Value::Null);
     assert_eq!((refused.0, &refused.1["code"]), (401, &json!("no_token")));
 }
 
-fn names(list: &Value, of: &str) -> Vec<String> {
+fn field_values(list: &Value, field: &str) -> Vec<String> {
     let list = list.as_array().expect("a list").iter();
-    list.map(|item| text(&item[of])).collect()
+    list.map(|item| text(&item[field])).collect()
 }
 
-fn lists_have_what_all_groups_have(cluster: &Cluster) {
+fn check_merged_lists(cluster: &Cluster) {
     for queue in ["b.dead", "dead"] {
         let path = format!("/queues/{queue}/messages");
-        user(cluster, 0).does("POST", &path, json!({"body": 1}));
+        user(cluster, 0).expect_ok("POST", &path, json!({"body": 1}));
     }
     let all = ["b.dead", "b.mail", "b.own", "dead", "default", "mail"];
-    let mut seen = Vec::new();
+    let mut totals = Vec::new();
     for node in [0, 4] {
-        let ann = user(cluster, node);
-        let list = ann.does("GET", "/queues", Value::Null);
-        assert_eq!(names(&list["queues"], "name"), all, "at node {node}");
+        let client = user(cluster, node);
+        let list = client.expect_ok("GET", "/queues", Value::Null);
+        assert_eq!(field_values(&list["queues"], "name"), all, "at node {node}");
         assert_eq!(list["totals"]["queues"], all.len());
-        assert_eq!(list["silent_groups"], Value::Null, "nobody is missing");
+        assert_eq!(list["silent_groups"], Value::Null, "all groups responded");
         let (mut paged, mut cursor) = (Vec::new(), String::new());
         while paged.len() < 10 {
-            let page = ann.does(
+            let page = client.expect_ok(
                 "GET",
                 &format!("/queues?limit=2&cursor={cursor}"),
                 Value::Null,
             );
-            paged.extend(names(&page["queues"], "name"));
+            paged.extend(field_values(&page["queues"], "name"));
             match page["next"].as_str() {
                 Some(next) => next.clone_into(&mut cursor),
                 None => break,
             }
         }
         assert_eq!(paged, all);
-        seen.push(list["totals"].clone());
+        totals.push(list["totals"].clone());
     }
-    assert_eq!(seen[0], seen[1]);
+    assert_eq!(totals[0], totals[1]);
     // Time passes, though nothing happens.
     wait_for("what waits to grow older", || {
-        let list = user(cluster, 1).does("GET", "/queues?sort=oldest&limit=2", Value::Null);
-        let age = |at: usize| list["queues"][at]["oldest_age_s"].as_u64();
+        let list = user(cluster, 1).expect_ok("GET", "/queues?sort=oldest&limit=2", Value::Null);
+        let age = |index: usize| list["queues"][index]["oldest_age_s"].as_u64();
         (age(0) >= Some(2) && age(1) >= Some(2))
             .then_some(())
             .ok_or(list)
     });
 
-    let (_, bearer) = token(user(cluster, 0), &["read:b.*", "read:mail"]);
-    let his = user(cluster, 1).ask_with("GET", "/queues", &remote(&bearer), &Value::Null);
+    let (_, bearer) = create_token(user(cluster, 0), &["read:b.*", "read:mail"]);
+    let restricted = user(cluster, 1).request_with_headers(
+        "GET",
+        "/queues",
+        &proxied_headers(&bearer),
+        &Value::Null,
+    );
     assert_eq!(
-        names(&his.1["queues"], "name"),
+        field_values(&restricted.1["queues"], "name"),
         ["b.dead", "b.mail", "b.own", "mail"]
     );
-    assert_eq!(his.1["totals"]["queues"], 4);
+    assert_eq!(restricted.1["totals"]["queues"], 4);
 
-    let ann = user(cluster, 2);
-    ann.does("POST", "/queues/mail/messages", json!({"body": 1}));
-    ann.does("POST", "/queues/mail/pull", json!({"timeout_s": 60}));
-    let busy = ann.does("GET", "/in-flight", Value::Null);
-    let queues = names(&busy["messages"], "queue");
-    assert_eq!(queues.first().map(String::as_str), Some("b.mail"), "{busy}");
+    let client = user(cluster, 2);
+    client.expect_ok("POST", "/queues/mail/messages", json!({"body": 1}));
+    client.expect_ok("POST", "/queues/mail/pull", json!({"timeout_s": 60}));
+    let in_flight = client.expect_ok("GET", "/in-flight", Value::Null);
+    let queues = field_values(&in_flight["messages"], "queue");
+    assert_eq!(
+        queues.first().map(String::as_str),
+        Some("b.mail"),
+        "{in_flight}"
+    );
     assert_eq!(
         queues.last().map(String::as_str),
         Some("mail"),
-        "the longest first"
+        "the oldest delivery comes first"
     );
-    let used = ann.does("GET", "/usage", Value::Null);
-    let queues = names(&used["queues"], "name");
+    let usage = client.expect_ok("GET", "/usage", Value::Null);
+    let queues = field_values(&usage["queues"], "name");
     assert!(
         queues.contains(&"b.mail".into()) && queues.contains(&"mail".into()),
-        "{used}"
+        "{usage}"
     );
-    let shown = ann.does("GET", "/cluster", Value::Null);
+    let shown = client.expect_ok("GET", "/cluster", Value::Null);
     let groups = shown["groups"].as_array().expect("two groups").iter();
-    let groups = groups.map(|it| (it["members"].as_array().map(Vec::len), &it["queues"]));
+    let groups = groups.map(|group| (group["members"].as_array().map(Vec::len), &group["queues"]));
     assert_eq!(
         groups.collect::<Vec<_>>(),
         [(Some(3), &json!([])), (Some(3), &json!(["b.*"]))]
     );
 }
 
-fn a_worker_gets_batches_of_both(cluster: &Cluster) {
-    let ann = user(cluster, 1);
+fn check_websocket_worker(cluster: &Cluster) {
+    let client = user(cluster, 1);
     for queue in ["b.work", "work"] {
         let path = format!("/queues/{queue}");
-        ann.does("PUT", &path, json!({"max_retries": 5, "retry_delay_s": 0}));
-        ann.does("POST", &format!("{path}/messages"), json!({"body": queue}));
+        client.expect_ok("PUT", &path, json!({"max_retries": 5, "retry_delay_s": 0}));
+        client.expect_ok("POST", &format!("{path}/messages"), json!({"body": queue}));
     }
     let connect = || {
         let url = format!("ws://{}/v1/work", cluster.api_address(1));
         let (mut worker, _) = tungstenite::connect(url).expect("a WebSocket");
         for queue in ["b.work", "work"] {
-            let says = json!({"queue": queue, "max_batch_size": 1}).to_string();
-            worker.send(Message::text(says)).expect("it is open");
+            let subscription = json!({"queue": queue, "max_batch_size": 1}).to_string();
+            worker
+                .send(Message::text(subscription))
+                .expect("the socket is open");
         }
         worker
     };
     let mut worker = connect();
-    let mut hear = || loop {
-        if let Message::Text(text) = worker.read().expect("a word") {
-            let said: Value = serde_json::from_str(&text).expect("JSON");
-            assert_eq!(said["problem"], Value::Null);
-            return said;
+    let mut receive = || loop {
+        if let Message::Text(text) = worker.read().expect("a frame") {
+            let frame: Value = serde_json::from_str(&text).expect("JSON");
+            assert_eq!(frame["problem"], Value::Null);
+            return frame;
         }
     };
-    let mut batches = [hear(), hear()];
+    let mut batches = [receive(), receive()];
     batches.sort_by_key(|batch| text(&batch["queue"]));
     for (batch, queue) in batches.iter().zip(["b.work", "work"]) {
         assert_eq!(
@@ -398,25 +423,29 @@ fn a_worker_gets_batches_of_both(cluster: &Cluster) {
     }
     // One is done, and whoever goes without a word has failed at the other.
     let done = json!({"batch": batches[1]["batch"]}).to_string();
-    worker.send(Message::text(done)).expect("it is open");
+    worker
+        .send(Message::text(done))
+        .expect("the socket is open");
     drop(worker);
     let mut worker = connect();
-    let again = loop {
-        if let Message::Text(text) = worker.read().expect("a word") {
+    let redelivery = loop {
+        if let Message::Text(text) = worker.read().expect("a frame") {
             break serde_json::from_str::<Value>(&text).expect("JSON");
         }
     };
-    let message = &again["messages"][0];
+    let message = &redelivery["messages"][0];
     assert_eq!(
-        (&again["queue"], &message["failures"]),
+        (&redelivery["queue"], &message["failures"]),
         (&json!("b.work"), &json!(1)),
-        "{again}"
+        "{redelivery}"
     );
-    let done = json!({"batch": again["batch"]}).to_string();
-    worker.send(Message::text(done)).expect("it is open");
+    let done = json!({"batch": redelivery["batch"]}).to_string();
+    worker
+        .send(Message::text(done))
+        .expect("the socket is open");
     wait_for("both to be done", || {
         let done = |queue| {
-            let stats = ann.does("GET", &format!("/queues/{queue}/stats"), Value::Null);
+            let stats = client.expect_ok("GET", &format!("/queues/{queue}/stats"), Value::Null);
             (stats["backlog"].clone(), stats["totals"]["done"].clone())
         };
         let found = (done("b.work"), done("work"));
@@ -426,79 +455,89 @@ fn a_worker_gets_batches_of_both(cluster: &Cluster) {
     });
 }
 
-fn tokens_and_schedules_are_everywhere(cluster: &Cluster) {
-    let (id, bearer) = token(user(cluster, 3), &["read:mail", "read:b.mail"]);
-    let opens = |node, queue: &str| {
+fn check_tokens_and_schedules(cluster: &Cluster) {
+    let (id, bearer) = create_token(user(cluster, 3), &["read:mail", "read:b.mail"]);
+    let status_with_token = |node, queue: &str| {
         let path = format!("/queues/{queue}");
         user(cluster, node)
-            .ask_with("GET", &path, &remote(&bearer), &Value::Null)
+            .request_with_headers("GET", &path, &proxied_headers(&bearer), &Value::Null)
             .0
     };
     for node in 0..6 {
-        let found = ["mail", "b.mail", "dead"].map(|queue| opens(node, queue));
+        let found = ["mail", "b.mail", "dead"].map(|queue| status_with_token(node, queue));
         assert_eq!(found, [200, 200, 403], "at node {node}");
-        let listed = user(cluster, node).does("GET", "/tokens", Value::Null);
+        let listed = user(cluster, node).expect_ok("GET", "/tokens", Value::Null);
         assert_eq!(listed["tokens"].as_array().map(Vec::len), Some(3));
     }
-    user(cluster, 5).does("DELETE", &format!("/tokens/{id}"), Value::Null);
-    let begin = Instant::now();
+    user(cluster, 5).expect_ok("DELETE", &format!("/tokens/{id}"), Value::Null);
+    let started_at = Instant::now();
     wait_for("a deleted token to be dead", || {
-        let found: Vec<_> = (0..6).map(|node| opens(node, "mail")).collect();
+        let found: Vec<_> = (0..6).map(|node| status_with_token(node, "mail")).collect();
         (found == [401; 6]).then_some(()).ok_or(found)
     });
-    assert!(begin.elapsed().as_secs() < 5, "{:?}", begin.elapsed());
-    let bad = user(cluster, 4).ask_with(
+    assert!(
+        started_at.elapsed().as_secs() < 5,
+        "{:?}",
+        started_at.elapsed()
+    );
+    let bad = user(cluster, 4).request_with_headers(
         "GET",
         "/queues/mail",
-        &remote("Bearer trl_../x_y"),
+        &proxied_headers("Bearer trl_../x_y"),
         &Value::Null,
     );
     assert_eq!(bad.0, 401);
 
     let cron = |queue| json!({"cron": "0 0 1 1 *", "queue": queue, "body": {"n": 1}});
-    user(cluster, 0).does("PUT", "/schedules/b", cron("b.own"));
-    user(cluster, 4).does("PUT", "/schedules/a", cron("dead"));
+    user(cluster, 0).expect_ok("PUT", "/schedules/b", cron("b.own"));
+    user(cluster, 4).expect_ok("PUT", "/schedules/a", cron("dead"));
     for node in [0, 3] {
-        let ann = user(cluster, node);
+        let client = user(cluster, node);
         // A list omits a group that responds slowly, as it may on a busy machine.
         let list = wait_for("a list from both groups", || {
-            let list = ann.does("GET", "/schedules", Value::Null);
+            let list = client.expect_ok("GET", "/schedules", Value::Null);
             match list["silent_groups"][0].is_null() {
                 true => Ok(list),
                 false => Err(list),
             }
         });
-        assert_eq!(names(&list["schedules"], "name"), ["a", "b"]);
+        assert_eq!(field_values(&list["schedules"], "name"), ["a", "b"]);
         assert_eq!(
-            ann.does("GET", "/schedules/b", Value::Null)["queue"],
+            client.expect_ok("GET", "/schedules/b", Value::Null)["queue"],
             "b.own"
         );
-        let sent = ann.does("POST", "/schedules/b/run", Value::Null);
-        assert!(number(&sent["id"]) > SECOND);
-        let (status, said) = ann.ask("PUT", "/schedules/b", &cron("dead"));
-        assert_eq!((status, &said["field"]), (409, &json!("queue")), "{said}");
+        let sent = client.expect_ok("POST", "/schedules/b/run", Value::Null);
+        assert!(id_number(&sent["id"]) > GROUP_1_BASE_ID);
+        let (status, response) = client.request("PUT", "/schedules/b", &cron("dead"));
         assert_eq!(
-            ann.fails("GET", "/schedules/c", Value::Null).1,
+            (status, &response["field"]),
+            (409, &json!("queue")),
+            "{response}"
+        );
+        assert_eq!(
+            client.expect_error("GET", "/schedules/c", Value::Null).1,
             "schedule_not_found"
         );
         assert_eq!(
-            ann.fails("PUT", "/schedules/c", cron("b.none")).1,
+            client.expect_error("PUT", "/schedules/c", cron("b.none")).1,
             "queue_not_found"
         );
     }
-    user(cluster, 1).does("POST", "/outgoing/pause", Value::Null);
+    user(cluster, 1).expect_ok("POST", "/outgoing/pause", Value::Null);
     assert_eq!(
-        user(cluster, 5).does("GET", "/outgoing", Value::Null)["state"],
+        user(cluster, 5).expect_ok("GET", "/outgoing", Value::Null)["state"],
         "paused"
     );
-    user(cluster, 5).does("POST", "/outgoing/resume", Value::Null);
+    user(cluster, 5).expect_ok("POST", "/outgoing/resume", Value::Null);
     assert_eq!(
-        user(cluster, 1).does("GET", "/outgoing", Value::Null)["state"],
+        user(cluster, 1).expect_ok("GET", "/outgoing", Value::Null)["state"],
         "on"
     );
-    user(cluster, 1).does("DELETE", "/schedules/b", Value::Null);
+    user(cluster, 1).expect_ok("DELETE", "/schedules/b", Value::Null);
     assert_eq!(
-        user(cluster, 4).fails("GET", "/schedules/b", Value::Null).0,
+        user(cluster, 4)
+            .expect_error("GET", "/schedules/b", Value::Null)
+            .0,
         404
     );
 }
@@ -518,39 +557,39 @@ const PROJECT: &str = r#"
     queue = "b.new"
 "#;
 
-fn commands_know_all_groups(cluster: &Cluster) {
-    let folder = temporary_folder().expect("a folder");
-    let file = folder.path().join("project.toml");
+fn check_cli(cluster: &Cluster) {
+    let dir = temporary_dir().expect("a directory");
+    let file = dir.path().join("project.toml");
     fs::write(&file, PROJECT).expect("written");
     let file = file.to_str().expect("a path");
-    let run = |node: u16, words: &[&str]| {
-        let said = Command::new(trellis_binary().expect("the binary was built"))
-            .args(words)
+    let run = |node: u16, args: &[&str]| {
+        let output = Command::new(trellis_binary().expect("the binary was built"))
+            .args(args)
             .env("TRELLIS_API", cluster.api_address(node).to_string())
             .env("TRELLIS_ADDR", cluster.admin_address(node).to_string())
             .output()
-            .expect("it can be run");
-        assert!(said.status.success(), "{words:?}: {said:?}");
-        String::from_utf8_lossy(&said.stdout).into_owned()
+            .expect("the command starts");
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
     };
     assert!(run(0, &["apply", "-f", file]).ends_with("3 changed, 2 unchanged\n"));
     assert!(run(3, &["apply", "-f", file]).ends_with("0 changed, 5 unchanged\n"));
     for node in [1, 5] {
-        for words in [["tubes", "list"], ["queues", "list"]] {
-            let list = run(node, &words);
+        for args in [["tubes", "list"], ["queues", "list"]] {
+            let list = run(node, &args);
             let has = |name: &str| list.lines().any(|line| line.starts_with(name));
-            assert!(has("b.new ") && has("new "), "{words:?} at {node}: {list}");
+            assert!(has("b.new ") && has("new "), "{args:?} at {node}: {list}");
         }
         let top = run(node, &["top"]);
         assert!(top.contains("b.mail") && top.contains("\nmail"), "{top}");
     }
 }
 
-fn one_group_goes_on_without_the_other(cluster: &Cluster) {
-    let ann = user(cluster, 0);
+fn check_loss_of_a_group(cluster: &Cluster) {
+    let client = user(cluster, 0);
     let send = |queue: &str| {
         let path = format!("/queues/{queue}/messages");
-        ann.ask("POST", &path, &json!({"body": 1}))
+        client.request("POST", &path, &json!({"body": 1}))
     };
     // One node of three is not missed, whichever was asked until then.
     cluster.kill(3).expect("killed");
@@ -562,37 +601,45 @@ fn one_group_goes_on_without_the_other(cluster: &Cluster) {
         assert_eq!(send("b.mail").0, 200);
     }
     cluster.kill(4).expect("killed");
-    let begin = Instant::now();
-    let (status, said) = send("b.mail");
-    println!("without a majority: {said} after {:?}", begin.elapsed());
-    assert_eq!(status, 503, "{said}");
-    assert!(begin.elapsed().as_secs() < 30);
+    let started_at = Instant::now();
+    let (status, response) = send("b.mail");
+    println!(
+        "without a majority: {response} after {:?}",
+        started_at.elapsed()
+    );
+    assert_eq!(status, 503, "{response}");
+    assert!(started_at.elapsed().as_secs() < 30);
     wait_for("a clear word", || {
-        match ann.ask("GET", "/queues/b.mail", &Value::Null) {
-            (503, said) if said["code"] == "no_majority" => Ok(()),
+        match client.request("GET", "/queues/b.mail", &Value::Null) {
+            (503, response) if response["code"] == "no_majority" => Ok(()),
             other => Err(other),
         }
     });
     assert_eq!(send("mail").0, 200);
     // It has that schedule: a second one would send everything twice.
-    let again = json!({"cron": "@yearly", "queue": "mail"});
+    let schedule = json!({"cron": "@yearly", "queue": "mail"});
     for headers in [&[][..], &[("If-None-Match", "*")]] {
-        let (status, said) = ann.ask_with("PUT", "/schedules/yearly", headers, &again);
+        let (status, response) =
+            client.request_with_headers("PUT", "/schedules/yearly", headers, &schedule);
         assert_eq!(
-            (status, &said["code"]),
+            (status, &response["code"]),
             (503, &json!("no_majority")),
-            "{said}"
+            "{response}"
         );
     }
-    ann.does("PUT", "/schedules/yearly?dry_run=true", again);
+    client.expect_ok("PUT", "/schedules/yearly?dry_run=true", schedule);
     // What it has is missing in lists, which say so in time.
-    let begin = Instant::now();
-    let list = ann.does("GET", "/queues?prefix=b.", Value::Null);
+    let started_at = Instant::now();
+    let list = client.expect_ok("GET", "/queues?prefix=b.", Value::Null);
     assert_eq!(
         (&list["silent_groups"], &list["queues"]),
         (&json!([1]), &json!([]))
     );
-    let shown = ann.does("GET", "/cluster", Value::Null);
+    let shown = client.expect_ok("GET", "/cluster", Value::Null);
     assert_eq!(shown["groups"][1]["group"], 1, "{shown}");
-    assert!(begin.elapsed().as_secs() < 8, "{:?}", begin.elapsed());
+    assert!(
+        started_at.elapsed().as_secs() < 8,
+        "{:?}",
+        started_at.elapsed()
+    );
 }

@@ -1,5 +1,6 @@
 //! Process tests of managed queues: the HTTP API, workers, webhooks, Adf, the CLI and the dashboard.
 
+mod access_control;
 mod adf;
 mod apply;
 mod cli;
@@ -7,7 +8,6 @@ mod dashboard;
 mod dashboard_proxy;
 mod examples;
 mod groups;
-mod guards;
 mod leases;
 mod managed;
 mod mixed_groups;
@@ -17,5 +17,5 @@ mod routes;
 mod slow_streams;
 mod sqs;
 mod webhooks;
-mod work;
+mod websocket;
 mod worker;

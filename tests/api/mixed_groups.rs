@@ -22,22 +22,22 @@ use tungstenite::{Message, WebSocket};
 const SEND: &str = r#"{ "priority" : 7,  "body" : {"z": 1.50, "a": "\u0041"} }"#;
 
 #[test]
-fn release_1a58b01_serves_every_route_beside_an_upgraded_token_group() {
+fn release_1a58b01_serves_every_route_after_only_group_0_is_upgraded() {
     check_upgrade_of(Release::V0_2, 0);
 }
 
 #[test]
-fn release_1a58b01_serves_every_route_beside_an_upgraded_other_group() {
+fn release_1a58b01_serves_every_route_after_only_group_1_is_upgraded() {
     check_upgrade_of(Release::V0_2, 1);
 }
 
 #[test]
-fn release_1f0abf3_serves_every_route_beside_an_upgraded_token_group() {
+fn release_1f0abf3_serves_every_route_after_only_group_0_is_upgraded() {
     check_upgrade_of(Release::V0_1, 0);
 }
 
 #[test]
-fn release_1f0abf3_serves_every_route_beside_an_upgraded_other_group() {
+fn release_1f0abf3_serves_every_route_after_only_group_1_is_upgraded() {
     check_upgrade_of(Release::V0_1, 1);
 }
 
@@ -47,14 +47,14 @@ fn check_upgrade_of(release: Release, upgraded: usize) {
     let routes = documented_routes(user_at(apis[0]));
     let originals = [0, 1].map(|owner| {
         let (client, queue) = (user_at(apis[owner]), format!("/queues/g{owner}.retried"));
-        client.does("PUT", &queue, json!({}));
+        client.expect_ok("PUT", &queue, json!({}));
         (send_and_pull(client, &queue), queue)
     });
 
     let group = &mut groups[upgraded];
     assert!(group.stop(0).success(), "{}", group.log(0));
     group.launch(0).binary = trellis_binary().expect("the binary was built");
-    group.run_all();
+    group.start_all();
     wait_for_links(apis);
 
     for (original, queue) in &originals {
@@ -63,14 +63,14 @@ fn check_upgrade_of(release: Release, upgraded: usize) {
         }
     }
     check_both_directions(apis, &routes, "unfinished");
-    user_at(group.admin_address(0)).does("POST", "/upgrade/finish", Value::Null);
+    user_at(group.admin_address(0)).expect_ok("POST", "/upgrade/finish", Value::Null);
     check_both_directions(apis, &routes, "finished");
 }
 
 fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage: &str) {
     for owner in [0, 1] {
         println!("upgrade {stage}: requests for group {owner} at the other group");
-        let client = RemoteClient {
+        let client = CrossGroupClient {
             address: apis[1 - owner],
             owner: user_at(apis[owner]),
             name: format!("g{owner}.{stage}"),
@@ -100,7 +100,7 @@ fn api_address(group: &Nodes) -> SocketAddr {
 
 /// Two single-node groups. Group N owns the queues whose names start with `gN.`.
 fn start_old_groups(release: Release) -> [Nodes; 2] {
-    let binary = release.program();
+    let binary = release.binary();
     let mut groups = [0, 1].map(|number| {
         let mut group = Nodes::prepare(1, &binary);
         let api = api_address(&group).to_string();
@@ -111,16 +111,16 @@ fn start_old_groups(release: Release) -> [Nodes; 2] {
             ("TRELLIS_API_AUTH".into(), "remote".into()),
             ("TRELLIS_PUSH_ALLOW".into(), "127.0.0.0/8".into()),
         ];
-        group.run_all();
+        group.start_all();
         group
     });
     let admin = user_at(groups[0].admin_address(0));
-    admin.does(
+    admin.expect_ok(
         "POST",
         "/groups",
         json!({"address": groups[1].launch(0).peers}),
     );
-    admin.does(
+    admin.expect_ok(
         "POST",
         "/routing",
         json!({"pattern": "g1.*", "groups": [1]}),
@@ -131,7 +131,7 @@ fn start_old_groups(release: Release) -> [Nodes; 2] {
 fn wait_for_links(apis: [SocketAddr; 2]) {
     for api in apis {
         wait_for("response from both groups", || {
-            let (status, list) = user_at(api).ask("GET", "/queues", &Value::Null);
+            let (status, list) = user_at(api).request("GET", "/queues", &Value::Null);
             (status == 200 && list["silent_groups"].is_null())
                 .then_some(())
                 .ok_or(list)
@@ -141,7 +141,7 @@ fn wait_for_links(apis: [SocketAddr; 2]) {
 
 /// The routes in a node's OpenAPI document, in the form `GET /queues/{queue}`.
 fn documented_routes(client: User<'_>) -> BTreeSet<String> {
-    let document = client.does("GET", "/openapi.json", Value::Null);
+    let document = client.expect_ok("GET", "/openapi.json", Value::Null);
     let mut routes = BTreeSet::new();
     for (path, methods) in document["paths"].as_object().expect("paths") {
         let path = path.trim_start_matches("/v1");
@@ -156,7 +156,7 @@ fn documented_routes(client: User<'_>) -> BTreeSet<String> {
 fn send_and_pull(client: User<'_>, queue: &str) -> (String, String) {
     let post = |route: &str, body: &str| {
         let key = [("Idempotency-Key", route)];
-        let response = client.answer("POST", &format!("{queue}/{route}"), &key, body);
+        let response = client.request_raw("POST", &format!("{queue}/{route}"), &key, body);
         assert_eq!(response.status, 200, "{queue}/{route}: {}", response.body);
         serde_json::from_str::<Value>(&response.body).expect("JSON")["messages"][0].take()
     };
@@ -173,10 +173,11 @@ fn check_retry(client: User<'_>, queue: &str, original: &(String, String)) {
         ("pull", json!({"max": 3})),
     ] {
         let key = [("Idempotency-Key", route)];
-        let (_, error) = client.ask_with("POST", &format!("{queue}/{route}"), &key, &changed);
+        let (_, error) =
+            client.request_with_headers("POST", &format!("{queue}/{route}"), &key, &changed);
         assert_eq!(error["code"], "key_reused", "{queue}/{route}: {error}");
     }
-    let totals = &client.does("GET", &format!("{queue}/stats"), Value::Null)["totals"];
+    let totals = &client.expect_ok("GET", &format!("{queue}/stats"), Value::Null)["totals"];
     assert_eq!([&totals["sent"], &totals["delivered"]], [1, 1], "{queue}");
 }
 
@@ -195,7 +196,7 @@ fn next_frame(socket: &mut WebSocket<TcpStream>) -> Value {
 }
 
 /// Uses a queue and a schedule through the group that does not own them.
-struct RemoteClient {
+struct CrossGroupClient {
     address: SocketAddr,
     /// A direct connection to the owning group, to verify effects.
     owner: User<'static>,
@@ -204,7 +205,7 @@ struct RemoteClient {
     untested: RefCell<BTreeSet<String>>,
 }
 
-impl RemoteClient {
+impl CrossGroupClient {
     /// Calls a route, which must succeed, and marks it as tested.
     #[track_caller]
     fn call_with_id(&self, route: &str, id: &str, body: Value) -> Value {
@@ -215,7 +216,7 @@ impl RemoteClient {
             .replace("{queue}", &self.name)
             .replace("{schedule}", &self.name)
             .replace("{id}", id);
-        user_at(self.address).does(method, &path, body)
+        user_at(self.address).expect_ok(method, &path, body)
     }
 
     #[track_caller]
@@ -233,7 +234,7 @@ impl RemoteClient {
     }
 
     fn queue_at_owner(&self) -> Value {
-        self.owner.does("GET", &self.queue_path(), Value::Null)
+        self.owner.expect_ok("GET", &self.queue_path(), Value::Null)
     }
 
     fn check_settings(&self) {
@@ -246,13 +247,14 @@ impl RemoteClient {
         assert_eq!(queue["settings"]["max_messages"], 50);
 
         let (client, path) = (user_at(self.address), self.queue_path());
-        let head = client.answer("GET", &path, &[], "").head;
+        let head = client.request_raw("GET", &path, &[], "").head;
         let etag = head.lines().find_map(|line| line.strip_prefix("etag: "));
         let condition = [("If-Match", etag.expect("an ETag"))];
-        let change = || client.ask_with("PATCH", &path, &condition, &json!({"max_retries": 4}));
+        let change =
+            || client.request_with_headers("PATCH", &path, &condition, &json!({"max_retries": 4}));
         assert_eq!(change().0, 200);
         assert_eq!(change().1["code"], "conflict");
-        let invalid = |client: User<'_>| client.ask("PATCH", &path, &json!({"retries": 1}));
+        let invalid = |client: User<'_>| client.request("PATCH", &path, &json!({"retries": 1}));
         assert_eq!(invalid(client), (400, invalid(self.owner).1));
 
         self.send("POST /queues/{queue}/pause", json!({"for_s": 3600}));
@@ -369,7 +371,7 @@ impl RemoteClient {
             self.call(route);
             assert_eq!(self.call("GET /outgoing")["state"], state);
             assert_eq!(
-                self.owner.does("GET", "/outgoing", Value::Null)["state"],
+                self.owner.expect_ok("GET", "/outgoing", Value::Null)["state"],
                 state
             );
         }
@@ -436,7 +438,7 @@ impl RemoteClient {
         let statuses = |settings: Value| {
             [user_at(self.address), self.owner].map(|client| {
                 client
-                    .ask_with("PATCH", &self.queue_path(), &headers, &settings)
+                    .request_with_headers("PATCH", &self.queue_path(), &headers, &settings)
                     .0
             })
         };
@@ -455,7 +457,7 @@ impl RemoteClient {
     fn check_deletion(&self) {
         let error = |method| {
             user_at(self.address)
-                .fails(method, &self.queue_path(), Value::Null)
+                .expect_error(method, &self.queue_path(), Value::Null)
                 .1
         };
         assert_eq!(error("DELETE"), "not_empty");

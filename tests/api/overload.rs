@@ -19,10 +19,10 @@ const MEMORY_MIB: u64 = 256;
 fn small_node(memory_mib: u64) -> Cluster {
     let memory = (memory_mib << 20).to_string();
     let settings = [("TRELLIS_MEMORY_BYTES_MAX", memory.as_str())];
-    let cluster =
-        Cluster::start_in(&trellis_binary().expect("a binary"), 1, &settings).expect("a node");
+    let cluster = Cluster::start_with_env(&trellis_binary().expect("a binary"), 1, &settings)
+        .expect("a node");
     for queue in ["busy", "quiet"] {
-        user(&cluster, 0).does(
+        user(&cluster, 0).expect_ok(
             "PUT",
             &format!("/queues/{queue}"),
             json!({"max_retries": 0}),
@@ -33,7 +33,7 @@ fn small_node(memory_mib: u64) -> Cluster {
 
 /// Sends a request and leaves its response unread.
 fn post(cluster: &Cluster, path: &str, body: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(cluster.api_address(0)).expect("it listens");
+    let mut stream = TcpStream::connect(cluster.api_address(0)).expect("the server is listening");
     let length = body.len();
     let request = format!(
         "POST /v1{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
@@ -78,15 +78,15 @@ fn producers_and_stalled_workers_neither_exhaust_memory_nor_block_another_queue(
         .collect();
     let client = user(&cluster, 0);
     wait_for("the pulls", || {
-        let queue = client.does("GET", "/queues/busy", Value::Null);
+        let queue = client.expect_ok("GET", "/queues/busy", Value::Null);
         (queue["in_flight"] != 0).then_some(()).ok_or(queue)
     });
-    client.does(
+    client.expect_ok(
         "POST",
         "/queues/quiet/messages",
         json!({"body": "y".repeat(100_000)}),
     );
-    let pulled = client.does("POST", "/queues/quiet/pull", json!({}));
+    let pulled = client.expect_ok("POST", "/queues/quiet/pull", json!({}));
     assert_eq!(pulled["messages"][0]["body_bytes"], 100_002);
     assert!(
         peak_mib(&cluster) <= MEMORY_MIB,
@@ -102,7 +102,7 @@ fn long_polls_beyond_the_connection_limit_are_refused_and_a_send_still_works() {
     let poll = || post(&cluster, "/queues/busy/pull", r#"{"wait_s": 60}"#);
     let _waiting: Vec<_> = (0..connections + 8).map(|_| poll()).collect();
     assert!(status_line(&poll()).contains("503"));
-    user(&cluster, 0).does("POST", "/queues/quiet/messages", json!({"body": 1}));
+    user(&cluster, 0).expect_ok("POST", "/queues/quiet/messages", json!({"body": 1}));
     let metrics = get(cluster.admin_address(0), "/metrics").expect("metrics");
     let refused = metrics
         .lines()
@@ -111,16 +111,16 @@ fn long_polls_beyond_the_connection_limit_are_refused_and_a_send_still_works() {
 }
 
 #[test]
-fn a_burst_of_pipelined_commands_leaves_no_memory_behind() {
+fn idle_connections_free_their_memory_after_a_pipelined_burst() {
     const COMMANDS: usize = 2_000;
     let cluster = small_node(MEMORY_MIB);
     let burst = || {
-        let mut stream = TcpStream::connect(cluster.address(0)).expect("it listens");
+        let mut stream = TcpStream::connect(cluster.address(0)).expect("the server is listening");
         let commands = "use a\r\n".repeat(COMMANDS);
         stream.write_all(commands.as_bytes()).expect("written");
         let replies = BufReader::new(&stream).lines().take(COMMANDS);
         let replies = replies.map(|reply| reply.expect("a reply"));
-        assert_eq!(replies.filter(|it| it == "USING a").count(), COMMANDS);
+        assert_eq!(replies.filter(|line| line == "USING a").count(), COMMANDS);
         stream
     };
     let _first = burst();
@@ -136,11 +136,11 @@ fn a_preview_refuses_the_consumer_that_does_not_fit() {
     let client = user(&cluster, 0);
     let queues: Vec<_> = (0..8).map(|n| format!("/queues/q{n}")).collect();
     for queue in &queues {
-        client.does("PUT", queue, json!({}));
+        client.expect_ok("PUT", queue, json!({}));
     }
     let schedule = json!({"cron": "@yearly", "queue": "quiet", "body": "x".repeat(36_000)});
     let refusal = (0..1_000)
-        .map(|n| client.ask("PUT", &format!("/schedules/s{n}"), &schedule))
+        .map(|n| client.request("PUT", &format!("/schedules/s{n}"), &schedule))
         .find(|(status, _)| *status >= 300);
     assert_eq!(refusal.expect("a refusal").1["code"], "memory_full");
 
@@ -148,8 +148,8 @@ fn a_preview_refuses_the_consumer_that_does_not_fit() {
     let mut codes = Vec::new();
     for queue in &queues {
         let change = json!({"consumer": consumer});
-        let (_, preview) = client.ask("POST", &format!("{queue}/preview"), &change);
-        let (_, real) = client.ask("PUT", &format!("{queue}/consumer"), &consumer);
+        let (_, preview) = client.request("POST", &format!("{queue}/preview"), &change);
+        let (_, real) = client.request("PUT", &format!("{queue}/consumer"), &consumer);
         assert_eq!(preview["code"], real["code"], "{queue}");
         codes.push(real["code"].clone());
     }
@@ -159,7 +159,7 @@ fn a_preview_refuses_the_consumer_that_does_not_fit() {
 #[test]
 fn oversized_headers_are_refused_and_counted() {
     let cluster = small_node(MEMORY_MIB);
-    let mut stream = TcpStream::connect(cluster.api_address(0)).expect("it listens");
+    let mut stream = TcpStream::connect(cluster.api_address(0)).expect("the server is listening");
     let head = format!("GET /v1/queues HTTP/1.1\r\nCookie: {}", "x".repeat(65_536));
     stream.write_all(head.as_bytes()).expect("written");
     let status = status_line(&stream);

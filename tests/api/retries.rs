@@ -12,7 +12,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tempfile::TempDir;
-use trellis_testkit::process::{Cluster, temporary_folder, trellis_binary};
+use trellis_testkit::process::{Cluster, temporary_dir, trellis_binary};
 use trellis_tests::{Roles, wait_for};
 
 /// How a worker fails: it says so, it crashes, it lets the time run out.
@@ -23,42 +23,46 @@ const WORKERS: [&str; 3] = [
 ];
 
 #[test]
-fn a_job_that_always_fails_is_tried_three_times_and_comes_back_by_one_command() {
+fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redriven() {
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start(&binary, 3).expect("a cluster");
-    let roles = Roles::of(&cluster);
-    let [here, there] = roles.followers[..] else {
+    let roles = Roles::discover(&cluster);
+    let [api_node, worker_node] = roles.followers[..] else {
         panic!("two of three nodes follow: {roles:?}");
     };
-    let ask = |line: &str| trellis(&binary, cluster.api_address(here), line);
-    let trellis = |line: &str| ask(line).unwrap_or_else(|why| panic!("{line}: {why}"));
+    let try_trellis = |line: &str| trellis(&binary, cluster.api_address(api_node), line);
+    let trellis = |line: &str| try_trellis(line).unwrap_or_else(|error| panic!("{line}: {error}"));
     let workers: Vec<_> = WORKERS
         .iter()
         .map(|name| {
             trellis(&format!(
                 "set {name} --max-retries 2 --retry-delay 1 --dead-letter-queue failed --create-dead-letter-queue"
             ));
-            Worker::start(name, cluster.address(there))
+            Worker::start(name, cluster.address(worker_node))
         })
         .collect();
 
     for worker in &workers {
-        worker.wait_for_tries(1);
+        worker.wait_for_attempts(1);
     }
-    cluster.kill(roles.leader).expect("it lived");
+    cluster.kill(roles.leader).expect("the node was running");
     for worker in &workers {
         let dead = wait_for("dead letter", || {
             // While there is no leader nobody answers.
-            let dead = ask(&format!("dead-letters {} --json", worker.name)).unwrap_or_default();
+            let dead =
+                try_trellis(&format!("dead-letters {} --json", worker.name)).unwrap_or_default();
             match dead["messages"].as_array().map(Vec::as_slice) {
                 Some([dead]) => Ok(dead.clone()),
-                _ => Err((dead, worker.said())),
+                _ => Err((dead, worker.output())),
             }
         });
         assert_eq!(dead["died"]["failures"], 3, "{dead}");
         assert_eq!(dead["died"]["reason"], "attempts", "{dead}");
-        let tries = worker.tries();
-        let pauses: Vec<f64> = tries.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        let attempt_times = worker.attempt_times();
+        let pauses: Vec<f64> = attempt_times
+            .windows(2)
+            .map(|pair| pair[1] - pair[0])
+            .collect();
         println!("{}: pauses of {pauses:.2?} s", worker.name);
         // 1 s and 2 s, less 20 %; whoever has to wait for a processor waits longer.
         // The election, the suspension and the expiry of the dead node can each excuse a try.
@@ -66,33 +70,36 @@ fn a_job_that_always_fails_is_tried_three_times_and_comes_back_by_one_command() 
         assert!(
             backoffs.any(|first| *first > 0.79)
                 && backoffs.any(|second| *second > 1.59)
-                && tries.len() <= 10,
+                && attempt_times.len() <= 10,
             "{}: {pauses:?}\n{}",
             worker.name,
-            worker.said()
+            worker.output()
         );
     }
 
-    let before: Vec<_> = workers.iter().map(|worker| worker.tries().len()).collect();
+    let before: Vec<_> = workers
+        .iter()
+        .map(|worker| worker.attempt_times().len())
+        .collect();
     let returned = trellis("redrive failed --yes --json");
     assert_eq!(returned["done"], workers.len(), "{returned}");
     for (worker, before) in workers.iter().zip(before) {
-        worker.wait_for_tries(before + 1);
+        worker.wait_for_attempts(before + 1);
     }
 }
 
 /// `trellis queues …`: what it prints as JSON, or why it did nothing.
 fn trellis(binary: &Path, api: SocketAddr, line: &str) -> Result<Value, String> {
-    let ended = Command::new(binary)
+    let output = Command::new(binary)
         .arg("queues")
         .args(line.split_whitespace())
         .env("TRELLIS_API", api.to_string())
         .stdin(Stdio::null())
         .output()
-        .expect("it can be run");
-    match ended.status.success() {
-        true => Ok(serde_json::from_slice(&ended.stdout).unwrap_or_default()),
-        false => Err(String::from_utf8_lossy(&ended.stderr).into_owned()),
+        .expect("the command starts");
+    match output.status.success() {
+        true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
     }
 }
 
@@ -100,19 +107,19 @@ fn trellis(binary: &Path, api: SocketAddr, line: &str) -> Result<Value, String> 
 struct Worker {
     name: &'static str,
     child: Child,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Worker {
     fn start(name: &'static str, server: SocketAddr) -> Self {
-        let folder = temporary_folder().expect("a folder");
-        let out = File::create(folder.path().join("said")).expect("a file");
+        let dir = temporary_dir().expect("a directory");
+        let out = File::create(dir.path().join("said")).expect("a file");
         let err = out.try_clone().expect("the same file");
         let child = Command::new("sh")
             .args(["clients/run.sh", name])
             .env("ADDR", server.to_string())
             .env("TUBE", name)
-            .env("WORK", folder.path())
+            .env("WORK", dir.path())
             .stdin(Stdio::null())
             .stdout(out)
             .stderr(err)
@@ -120,29 +127,25 @@ impl Worker {
             .process_group(0)
             .spawn()
             .expect("sh runs");
-        Self {
-            name,
-            child,
-            folder,
-        }
+        Self { name, child, dir }
     }
 
-    fn said(&self) -> String {
-        let path: PathBuf = self.folder.path().join("said");
+    fn output(&self) -> String {
+        let path: PathBuf = self.dir.path().join("said");
         fs::read_to_string(path).unwrap_or_default()
     }
 
     /// When it got its job, in seconds.
-    fn tries(&self) -> Vec<f64> {
-        let said = self.said();
-        let tries = said.lines().filter_map(|line| line.strip_prefix("try "));
-        tries.filter_map(|time| time.parse().ok()).collect()
+    fn attempt_times(&self) -> Vec<f64> {
+        let output = self.output();
+        let times = output.lines().filter_map(|line| line.strip_prefix("try "));
+        times.filter_map(|time| time.parse().ok()).collect()
     }
 
-    fn wait_for_tries(&self, count: usize) {
-        wait_for("further try", || match self.tries().len() {
-            tries if tries >= count => Ok(()),
-            _ => Err((self.name, self.said())),
+    fn wait_for_attempts(&self, count: usize) {
+        wait_for("further try", || match self.attempt_times().len() {
+            attempts if attempts >= count => Ok(()),
+            _ => Err((self.name, self.output())),
         });
     }
 }

@@ -4,7 +4,7 @@ use std::{net::TcpStream, time::Duration};
 
 use serde_json::{Value, json};
 use trellis_testkit::{
-    admin::ask,
+    admin::http_request,
     process::{Cluster, trellis_binary},
 };
 use trellis_tests::{user::user, wait_for};
@@ -15,21 +15,21 @@ fn workers_that_stop_reading_delay_no_request_to_their_group() {
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start_groups(&binary, 2, 1).expect("two groups");
     let (near, far) = (user(&cluster, 0), user(&cluster, 1));
-    let order = r#"{"pattern":"far*","groups":[1]}"#;
-    let patience = Duration::from_secs(30);
-    let placed = ask(
+    let rule = r#"{"pattern":"far*","groups":[1]}"#;
+    let timeout = Duration::from_secs(30);
+    let placed = http_request(
         cluster.admin_address(0),
         "POST",
         "/v1/routing",
-        order,
-        patience,
+        rule,
+        timeout,
     );
     assert_eq!(placed.expect("a response").status, 200);
-    far.does("PUT", "/queues/far", json!({"processing_timeout_s": 600}));
+    far.expect_ok("PUT", "/queues/far", json!({"processing_timeout_s": 600}));
     // More than the sockets and the flow-control window of a Raft connection can hold.
     let batch = json!({"messages": vec![json!({"body": "x".repeat(120_000)}); 2]});
     for _ in 0..300 {
-        far.does("POST", "/queues/far/messages", batch.clone());
+        far.expect_ok("POST", "/queues/far/messages", batch.clone());
     }
 
     let address = cluster.api_address(0);
@@ -43,15 +43,15 @@ fn workers_that_stop_reading_delay_no_request_to_their_group() {
         }
         worker
     });
-    let in_flight = || far.does("GET", "/queues/far", Value::Null)["in_flight"].clone();
+    let in_flight = || far.expect_ok("GET", "/queues/far", Value::Null)["in_flight"].clone();
     wait_for("deliveries", || {
-        Some(in_flight()).filter(|it| *it == 600).ok_or(())
+        Some(in_flight()).filter(|count| *count == 600).ok_or(())
     });
 
     // A blocked link would stay so until the workers are disconnected, which returns their messages.
     for _ in 0..100 {
         assert_eq!(
-            near.does("GET", "/queues/far", Value::Null)["in_flight"],
+            near.expect_ok("GET", "/queues/far", Value::Null)["in_flight"],
             600
         );
         std::thread::sleep(Duration::from_millis(50));

@@ -8,26 +8,26 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use trellis_testkit::process::{Cluster, temporary_folder, trellis_binary};
+use trellis_testkit::process::{Cluster, temporary_dir, trellis_binary};
 use trellis_tests::{Roles, wait_for};
 
 const MESSAGES: usize = 200;
 
 /// `trellis queues …` at this address. It has to succeed.
-fn queues(api: &str, words: &[&str], input: Option<&Path>) -> Value {
+fn queues(api: &str, args: &[&str], input: Option<&Path>) -> Value {
     let stdin = match input {
         Some(path) => fs::File::open(path).expect("a file").into(),
         None => Stdio::null(),
     };
-    let said = Command::new(trellis_binary().expect("the binary was built"))
+    let output = Command::new(trellis_binary().expect("the binary was built"))
         .arg("queues")
-        .args(words)
+        .args(args)
         .env("TRELLIS_API", api)
         .stdin(stdin)
         .output()
-        .expect("it can be run");
-    assert!(said.status.success(), "{words:?}: {said:?}");
-    serde_json::from_slice(&said.stdout).unwrap_or_default()
+        .expect("the command starts");
+    assert!(output.status.success(), "{args:?}: {output:?}");
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
 /// What has become of its messages: how many are done, and how often one has failed.
@@ -37,26 +37,26 @@ fn totals(api: &str, queue: &str) -> [u64; 2] {
 }
 
 #[test]
-fn a_script_gets_each_message_though_a_node_dies_and_none_has_failed() {
-    each_is_done_once_though(Cluster::kill);
+fn a_script_processes_each_message_once_although_the_leader_is_killed() {
+    check_processed_once_despite(Cluster::kill);
 }
 
 /// As when a machine is switched off: what was asked on its connections is never answered.
 #[test]
-fn a_script_gets_each_message_though_a_node_falls_silent_and_none_has_failed() {
-    each_is_done_once_though(Cluster::freeze);
+fn a_script_processes_each_message_once_although_the_leader_is_frozen() {
+    check_processed_once_despite(Cluster::freeze);
 }
 
-fn each_is_done_once_though(happens: impl Fn(&Cluster, u16) -> io::Result<()>) {
+fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Result<()>) {
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start(&binary, 3).expect("a cluster");
-    let roles = Roles::of(&cluster);
-    let dies = roles.leader;
+    let roles = Roles::discover(&cluster);
+    let leader = roles.leader;
     // The node that dies is the first one that it asks.
-    let api = [dies, roles.followers[0]].map(|node| cluster.api_address(node).to_string());
+    let api = [leader, roles.followers[0]].map(|node| cluster.api_address(node).to_string());
 
-    let folder = temporary_folder().expect("a folder");
-    let (messages, done) = (folder.path().join("messages"), folder.path().join("done"));
+    let dir = temporary_dir().expect("a directory");
+    let (messages, done) = (dir.path().join("messages"), dir.path().join("done"));
     let lines: Vec<_> = (0..MESSAGES).map(|number| number.to_string()).collect();
     // As an editor on Windows saves it.
     fs::write(&messages, format!("\u{feff}{}", lines.join("\r\n"))).expect("written");
@@ -67,90 +67,92 @@ fn each_is_done_once_though(happens: impl Fn(&Cluster, u16) -> io::Result<()>) {
     let mut worker = Command::new(&binary);
     worker.args(["worker", "--queue", "work", "--concurrency", "4", "--exec"]);
     worker.arg(script).args(["--api", &api.join(",")]);
-    let worker = Worker(worker.spawn().expect("it can be run"));
-    let worked = || fs::read_to_string(&done).unwrap_or_default();
-    wait_for("work", || match worked().lines().count() {
+    let worker = Worker(worker.spawn().expect("the command starts"));
+    let read_done = || fs::read_to_string(&done).unwrap_or_default();
+    wait_for("work", || match read_done().lines().count() {
         count if count > MESSAGES / 10 => Ok(()),
         count => Err(count),
     });
-    happens(&cluster, dies).expect("it lived");
+    inject_fault(&cluster, leader).expect("the node was running");
     // In steps, because each failover waits for a timeout, and a busy machine is slow in between.
     for expected in [MESSAGES / 2, MESSAGES - 4, MESSAGES] {
-        wait_for("more work", || match worked().lines().count() {
+        wait_for("more work", || match read_done().lines().count() {
             count if count >= expected => Ok(()),
             count => Err(count),
         });
     }
-    worker.ends();
+    worker.stop();
 
-    let mut seen: Vec<usize> = worked().lines().filter_map(|n| n.parse().ok()).collect();
-    seen.sort_unstable();
-    assert_eq!(seen, (0..MESSAGES).collect::<Vec<_>>(), "each once");
+    let mut processed: Vec<usize> = read_done().lines().filter_map(|n| n.parse().ok()).collect();
+    processed.sort_unstable();
+    assert_eq!(processed, (0..MESSAGES).collect::<Vec<_>>(), "each once");
     assert_eq!(totals(&api[1], "work"), [MESSAGES as u64, 0]);
 }
 
 /// The terminal in which it runs is closed: what runs is finished, and its outcome told. With `nohup` nothing ends.
 #[test]
-fn a_worker_whose_terminal_is_closed_finishes_its_work_and_one_that_outlives_it_goes_on() {
+fn sighup_stops_a_worker_gracefully_unless_it_is_ignored() {
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start(&binary, 1).expect("a cluster");
     let api = cluster.api_address(0).to_string();
-    let folder = temporary_folder().expect("a folder");
-    let [begun, may_end] = ["begun", "may-end"].map(|name| folder.path().join(name));
+    let dir = temporary_dir().expect("a directory");
+    let [started_file, may_end_file] = ["begun", "may-end"].map(|name| dir.path().join(name));
     // The first time it fails, so that there is something to say where nobody listens any more.
     let script = format!(
         "touch {}; until [ -e {} ]; do sleep 0.02; done; [ $TRELLIS_ATTEMPT != 1 ]",
-        begun.display(),
-        may_end.display()
+        started_file.display(),
+        may_end_file.display()
     );
     queues(&api, &["create", "work", "--retry-delay", "0"], None);
     queues(&api, &["send", "work", "1"], None);
-    let works_in_terminal = |hang_ups: &str| {
+    let start_and_hang_up = |sighup_action: &str| {
         let mut worker = Command::new("env");
-        worker.arg(format!("--{hang_ups}-signal=HUP")).arg(&binary);
+        worker
+            .arg(format!("--{sighup_action}-signal=HUP"))
+            .arg(&binary);
         worker.args([
             "worker", "--queue", "work", "--api", &api, "--exec", &script,
         ]);
         let started = worker.stderr(Stdio::piped()).spawn();
-        let mut worker = Worker(started.expect("it can be run"));
-        wait_for("work", || begun.exists().then_some(()).ok_or("none"));
+        let mut worker = Worker(started.expect("the command starts"));
+        wait_for("work", || started_file.exists().then_some(()).ok_or("none"));
         drop(worker.0.stderr.take());
-        worker.hears(Signal::HUP);
+        worker.signal(Signal::HUP);
         worker
     };
 
-    let mut worker = works_in_terminal("default");
-    fs::write(&may_end, "").expect("written");
-    worker.has_ended();
+    let mut worker = start_and_hang_up("default");
+    fs::write(&may_end_file, "").expect("written");
+    worker.wait_for_success();
     assert_eq!(totals(&api, "work")[1], 1);
 
-    for path in [&begun, &may_end] {
-        fs::remove_file(path).expect("it was there");
+    for path in [&started_file, &may_end_file] {
+        fs::remove_file(path).expect("it exists");
     }
     queues(&api, &["send", "work", "2"], None);
-    let worker = works_in_terminal("ignore");
-    fs::write(&may_end, "").expect("written");
+    let worker = start_and_hang_up("ignore");
+    fs::write(&may_end_file, "").expect("written");
     // It takes more than the delivery that it had when the terminal was closed.
     wait_for("all messages", || match totals(&api, "work") {
         [2, _] => Ok(()),
         totals => Err(totals),
     });
-    worker.ends();
+    worker.stop();
 }
 
 #[test]
 fn a_token_that_may_only_consume_is_enough_for_a_worker() {
     let binary = trellis_binary().expect("the binary was built");
-    let folder = temporary_folder().expect("a folder");
-    let file = folder.path().join("access.toml");
-    let token = |right: &str| {
+    let dir = temporary_dir().expect("a directory");
+    let file = dir.path().join("access.toml");
+    let token = |permission: &str| {
         let mut create = Command::new(&binary);
-        create.args(["token", "create", "ann", "--rights", right, "--file"]);
-        let said = create.arg(&file).output().expect("it can be run");
-        assert!(said.status.success(), "{said:?}");
-        let path = folder.path().join(right.replace(':', "-"));
+        create.args(["token", "create", "ann", "--rights", permission, "--file"]);
+        let output = create.arg(&file).output().expect("the command starts");
+        assert!(output.status.success(), "{output:?}");
+        let path = dir.path().join(permission.replace(':', "-"));
         // As an editor on Windows saves it.
-        let secret = String::from_utf8_lossy(&said.stdout).into_owned();
+        let secret = String::from_utf8_lossy(&output.stdout).into_owned();
         fs::write(&path, format!("\u{feff}{secret}\r\n")).expect("written");
         path.display().to_string()
     };
@@ -160,53 +162,53 @@ fn a_token_that_may_only_consume_is_enough_for_a_worker() {
         ("TRELLIS_API_AUTH", "all"),
         ("TRELLIS_ADMIN_ACCESS", &*file),
     ];
-    let cluster = Cluster::start_in(&binary, 1, &settings).expect("a cluster");
+    let cluster = Cluster::start_with_env(&binary, 1, &settings).expect("a cluster");
     let api = cluster.api_address(0).to_string();
-    let asks = |words: &[&str]| queues(&api, &[words, &["--token-file", &admin]].concat(), None);
+    let as_admin = |args: &[&str]| queues(&api, &[args, &["--token-file", &admin]].concat(), None);
     for queue in ["mail", "orders"] {
-        asks(&["create", queue]);
+        as_admin(&["create", queue]);
     }
-    asks(&["send", "mail", "1"]);
+    as_admin(&["send", "mail", "1"]);
 
-    let works_for = |queue: &str| {
+    let start_worker = |queue: &str| {
         let mut worker = Command::new(&binary);
         worker.args(["worker", "--queue", queue, "--exec", "true", "--api", &api]);
         let started = worker.args(["--token-file", &consume]).spawn();
-        Worker(started.expect("it can be run"))
+        Worker(started.expect("the command starts"))
     };
-    let worker = works_for("mail");
+    let worker = start_worker("mail");
     wait_for("its work", || {
-        let stats = asks(&["stats", "mail", "--json"]);
+        let stats = as_admin(&["stats", "mail", "--json"]);
         (stats["totals"]["done"] == 1).then_some(()).ok_or(stats)
     });
-    worker.ends();
-    let ended = wait_for("a refusal", {
-        let mut worker = works_for("orders");
+    worker.stop();
+    let exit_status = wait_for("a refusal", {
+        let mut worker = start_worker("orders");
         move || worker.0.try_wait().expect("a child").ok_or("it runs")
     });
-    assert_eq!(ended.code(), Some(1));
+    assert_eq!(exit_status.code(), Some(1));
 }
 
 struct Worker(Child);
 
 impl Worker {
-    fn hears(&self, signal: Signal) {
+    fn signal(&self, signal: Signal) {
         let id = i32::try_from(self.0.id()).expect("a process id");
         let id = Pid::from_raw(id).expect("a process id");
         kill_process(id, signal).expect("it runs");
     }
 
     /// It finishes what runs, and ends as if all were well.
-    fn ends(mut self) {
-        self.hears(Signal::TERM);
-        self.has_ended();
+    fn stop(mut self) {
+        self.signal(Signal::TERM);
+        self.wait_for_success();
     }
 
-    fn has_ended(&mut self) {
-        let ended = wait_for("end of the worker", || {
+    fn wait_for_success(&mut self) {
+        let exit_status = wait_for("end of the worker", || {
             self.0.try_wait().expect("a child").ok_or("it runs")
         });
-        assert!(ended.success(), "{ended}");
+        assert!(exit_status.success(), "{exit_status}");
     }
 }
 

@@ -8,71 +8,77 @@ use trellis_types::TubeName;
 
 /// Found by a newcomer: the leader went on calling the old address until somebody else led.
 #[test]
-fn a_member_at_a_new_address_is_found_by_the_leader_that_knew_the_old_one() {
+fn the_current_leader_learns_the_new_address_of_a_member() {
     let mut nodes = Nodes::start(3);
-    let (leader, elsewhere) = (nodes.leader(), free_base_port().expect("ports"));
-    let (mover, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (leader, new_base_port) = (nodes.leader(), free_base_port().expect("ports"));
+    let (moved_node, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let term = nodes.status(leader)["term"].clone();
 
-    nodes.kill(mover);
-    nodes.launch(mover).peers.set_port(elsewhere + 1);
-    nodes.run(mover);
-    nodes.wait_until_all_serve();
+    nodes.kill(moved_node);
+    nodes.launch(moved_node).peers.set_port(new_base_port + 1);
+    nodes.start_node(moved_node);
+    nodes.wait_until_ready();
 
-    nodes.work(mover, other, "from the new place");
-    let seen = wait_for("new address in the membership", || {
-        let seen = nodes.status(leader);
-        let members = seen["members"].as_array().into_iter().flatten();
+    nodes.put_and_reserve(moved_node, other, "from the new place");
+    let status = wait_for("new address in the membership", || {
+        let status = nodes.status(leader);
+        let members = status["members"].as_array().into_iter().flatten();
         let recorded = members
-            .filter(|it| it["name"] == format!("trellis-{mover}"))
-            .any(|it| it["address"] == format!("127.0.0.1:{}", elsewhere + 1));
-        if recorded { Ok(seen) } else { Err(seen) }
+            .filter(|member| member["name"] == format!("trellis-{moved_node}"))
+            .any(|member| member["address"] == format!("127.0.0.1:{}", new_base_port + 1));
+        if recorded { Ok(status) } else { Err(status) }
     });
-    assert_eq!((&seen["leads"], &seen["term"]), (&Value::from(true), &term));
+    assert_eq!(
+        (&status["leads"], &status["term"]),
+        (&Value::from(true), &term)
+    );
 }
 
 /// Without a majority where the membership says it is, nobody can be elected to record where it is now.
 #[test]
-fn one_of_two_that_moved_tells_the_other_where_it_is() {
+fn a_moved_node_of_a_two_node_cluster_announces_its_new_address() {
     let mut nodes = Nodes::start(2);
-    let (leader, elsewhere) = (nodes.leader(), free_base_port().expect("ports"));
-    let mover = 1 - leader;
-    nodes.kill(mover);
+    let (leader, new_base_port) = (nodes.leader(), free_base_port().expect("ports"));
+    let moved_node = 1 - leader;
+    nodes.kill(moved_node);
     // What a leader appends now makes its log the longer one: the mover can't be elected.
     wait_for("leader that notices", || {
-        let seen = nodes.status(leader);
-        if seen["ready"] == false {
+        let status = nodes.status(leader);
+        if status["ready"] == false {
             Ok(())
         } else {
-            Err(seen)
+            Err(status)
         }
     });
-    nodes.launch(mover).peers.set_port(elsewhere + 1);
-    nodes.run(mover);
-    nodes.wait_until_all_serve();
-    nodes.work(mover, leader, "from the new place");
+    nodes.launch(moved_node).peers.set_port(new_base_port + 1);
+    nodes.start_node(moved_node);
+    nodes.wait_until_ready();
+    nodes.put_and_reserve(moved_node, leader, "from the new place");
 }
 
 #[test]
-fn all_nodes_at_new_addresses_find_each_other_by_their_configuration() {
+fn nodes_that_all_moved_find_each_other_through_their_configuration() {
     let mut nodes = Nodes::start(3);
-    let tube = TubeName::parse(b"kept").expect("a good name");
-    let mut client = Client::at_tube(nodes.address(0), &tube).expect("a client");
+    let tube = TubeName::parse(b"kept").expect("a valid name");
+    let mut client = Client::for_tube(nodes.address(0), &tube).expect("a client");
     let job = client.put("from the old place", 0).expect("a put");
-    let elsewhere = free_base_port().expect("ports");
+    let new_base_port = free_base_port().expect("ports");
     for node in 0..3 {
         nodes.kill(node);
-        let port = elsewhere + 10 * node as u16 + 1;
+        let port = new_base_port + 10 * node as u16 + 1;
         nodes.launch(node).peers.set_port(port);
     }
     for node in 0..3 {
-        nodes.run(node);
+        nodes.start_node(node);
     }
-    nodes.wait_until_all_serve();
-    let mut client = Client::at_tube(nodes.address(1), &tube).expect("a client");
+    nodes.wait_until_ready();
+    let mut client = Client::for_tube(nodes.address(1), &tube).expect("a client");
     assert_eq!(
-        client.reserve(5).expect("a reserve").map(|it| it.0),
+        client
+            .reserve(5)
+            .expect("a reserve")
+            .map(|reserved| reserved.0),
         Some(job)
     );
-    nodes.work(0, 2, "from the new place");
+    nodes.put_and_reserve(0, 2, "from the new place");
 }

@@ -9,33 +9,33 @@ use std::{
 
 use bytes::Bytes;
 use serde_json::Value;
-use trellis_testkit::process::{Launch, temporary_folder, trellis_binary, without_settings};
+use trellis_testkit::process::{LaunchConfig, clean_command, temporary_dir, trellis_binary};
 use trellis_tests::{Client, Load, Nodes, get, wait_for};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 /// What `trellis` answers, and its exit code. The admin port that it asks is node 0's.
-fn trellis(nodes: &Nodes, words: &[&str]) -> (i32, String) {
-    let mut command: Command = without_settings(&trellis_binary().expect("the binary was built"));
+fn trellis(nodes: &Nodes, args: &[&str]) -> (i32, String) {
+    let mut command: Command = clean_command(&trellis_binary().expect("the binary was built"));
     let url = format!("http://{}", nodes.admin_address(0));
-    let output = command.args(words).env("TRELLIS_ADDR", url).output();
-    let output = output.expect("it can be run");
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
-    (output.status.code().unwrap_or(-1), said)
+    let output = command.args(args).env("TRELLIS_ADDR", url).output();
+    let output = output.expect("the command starts");
+    let text = [output.stdout, output.stderr].concat();
+    let text = String::from_utf8_lossy(&text).into_owned();
+    (output.status.code().unwrap_or(-1), text)
 }
 
 /// What it prints, as JSON; it did what it was asked.
-fn done(nodes: &Nodes, words: &[&str]) -> Value {
-    let (code, said) = trellis(nodes, &[words, &["--json"]].concat());
-    assert_eq!(code, 0, "{words:?}: {said}");
-    serde_json::from_str(&said).unwrap_or_else(|error| panic!("{error}: {said}"))
+fn trellis_json(nodes: &Nodes, args: &[&str]) -> Value {
+    let (code, output) = trellis(nodes, &[args, &["--json"]].concat());
+    assert_eq!(code, 0, "{args:?}: {output}");
+    serde_json::from_str(&output).unwrap_or_else(|error| panic!("{error}: {output}"))
 }
 
 /// Restores `file` into the folder of a node that does not run yet.
 fn restore(nodes: &Nodes, node: usize, file: &str) -> Value {
     let members = nodes.members().join(",");
-    let Launch {
+    let LaunchConfig {
         name,
         clients,
         peers,
@@ -53,14 +53,14 @@ fn restore(nodes: &Nodes, node: usize, file: &str) -> Value {
         ["--initial-members", &members],
         ["--data-dir", &data_dir],
     ];
-    done(
+    trellis_json(
         nodes,
         &[&["restore", file][..], settings.as_flattened()].concat(),
     )
 }
 
 /// Jobs in all states, in a tube that nobody else uses.
-fn put_some(nodes: &Nodes) -> Vec<JobId> {
+fn put_sample_jobs(nodes: &Nodes) -> Vec<JobId> {
     let mut client = client(nodes, 0, "kept");
     let jobs: Vec<JobId> = (0..20)
         .map(|n| {
@@ -72,7 +72,7 @@ fn put_some(nodes: &Nodes) -> Vec<JobId> {
     let (job, _) = client.reserve(5).expect("a reserve").expect("a job");
     let priority = Priority(3);
     client
-        .demand(&Request::Bury { job, priority }, &Reply::Buried)
+        .expect_reply(&Request::Bury { job, priority }, &Reply::Buried)
         .expect("a burial");
     // This one is held until the cluster is gone.
     client.reserve(5).expect("a reserve").expect("a job");
@@ -81,13 +81,13 @@ fn put_some(nodes: &Nodes) -> Vec<JobId> {
 }
 
 fn client(nodes: &Nodes, node: usize, tube: &str) -> Client {
-    let tube = TubeName::parse(tube.as_bytes()).expect("a good name");
-    Client::at_tube(nodes.address(node), &tube).expect("a client")
+    let tube = TubeName::parse(tube.as_bytes()).expect("a valid name");
+    Client::for_tube(nodes.address(node), &tube).expect("a client")
 }
 
 /// The states of the jobs in the tube `kept`.
-fn states(nodes: &Nodes, node: usize) -> [String; 4] {
-    let tube = TubeName::parse(b"kept").expect("a good name");
+fn job_counts(nodes: &Nodes, node: usize) -> [String; 4] {
+    let tube = TubeName::parse(b"kept").expect("a valid name");
     let stats = client(nodes, node, "other").statistics(&Request::StatsTube(tube));
     let stats = stats.expect("statistics");
     ["ready", "reserved", "delayed", "buried"]
@@ -95,16 +95,16 @@ fn states(nodes: &Nodes, node: usize) -> [String; 4] {
 }
 
 #[test]
-fn a_cluster_that_is_saved_under_load_is_restored_whole_and_its_nodes_come_by_themselves() {
+fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
     let mut nodes = Nodes::start(3);
-    let jobs = put_some(&nodes);
-    let folder = temporary_folder().expect("a folder");
-    let file = folder.path().join("jobs.trellis").display().to_string();
+    let jobs = put_sample_jobs(&nodes);
+    let dir = temporary_dir().expect("a directory");
+    let file = dir.path().join("jobs.trellis").display().to_string();
 
     let load = Load::start(&[nodes.address(1)], "busy", 2, 1).expect("clients");
     load.wait_for_puts(50);
     let acknowledged: BTreeSet<String> = load.ledger().acknowledged.keys().cloned().collect();
-    let saved = done(&nodes, &["backup", "save", &file]);
+    let saved = trellis_json(&nodes, &["backup", "save", &file]);
     let delivered: BTreeSet<String> = load.ledger().delivered.keys().cloned().collect();
     load.wait_for_puts(50);
     let ledger = load.finish();
@@ -113,13 +113,13 @@ fn a_cluster_that_is_saved_under_load_is_restored_whole_and_its_nodes_come_by_th
 
     // It is whole, private, and not replaced by accident.
     let mode = std::os::unix::fs::PermissionsExt::mode(
-        &fs::metadata(&file).expect("it is there").permissions(),
+        &fs::metadata(&file).expect("it exists").permissions(),
     );
     assert_eq!(mode & 0o777, 0o600);
-    let (code, said) = trellis(&nodes, &["backup", "save", &file]);
-    assert!(code == 1 && said.contains("--force"), "{said}");
-    let verified = done(&nodes, &["backup", "verify", &file]);
-    let described = done(&nodes, &["backup", "info", &file]);
+    let (code, output) = trellis(&nodes, &["backup", "save", &file]);
+    assert!(code == 1 && output.contains("--force"), "{output}");
+    let verified = trellis_json(&nodes, &["backup", "verify", &file]);
+    let described = trellis_json(&nodes, &["backup", "info", &file]);
     assert_eq!(verified, described);
     assert_eq!(verified["digest"], saved["digest"]);
     let metrics = get(nodes.admin_address(0), "/metrics").expect("metrics");
@@ -131,55 +131,64 @@ fn a_cluster_that_is_saved_under_load_is_restored_whole_and_its_nodes_come_by_th
     // All machines are lost, and there are new ones.
     for node in 0..3 {
         nodes.kill(node);
-        fs::remove_dir_all(nodes.data_dir(node)).expect("the folder goes");
+        fs::remove_dir_all(nodes.data_dir(node)).expect("the directory is removed");
     }
     let restored = restore(&nodes, 0, &file);
     assert_eq!(restored["jobs"], saved["jobs"]);
-    nodes.run_all();
+    nodes.start_all();
     assert_eq!(nodes.status(2)["cluster"], restored["new_cluster"]);
 
     // Who held a job is gone, so it is ready again.
-    wait_for("jobs as they were", || match states(&nodes, 2) {
-        seen if seen == ["14", "0", "5", "1"] => Ok(()),
-        seen => Err(seen),
+    wait_for("jobs as they were", || match job_counts(&nodes, 2) {
+        counts if counts == ["14", "0", "5", "1"] => Ok(()),
+        counts => Err(counts),
     });
     let mut client = client(&nodes, 1, "kept");
     for job in jobs {
-        let found = client.ask(&Request::Peek(job)).expect("an answer");
+        let found = client.request(&Request::Peek(job)).expect("a response");
         assert!(matches!(found, Reply::Found { .. }), "{job}: {found:?}");
     }
-    let new = client.put("new", 0).expect("a put");
-    assert!(new.0 > 1_000_000_000, "{new} may be an old client's");
+    let new_job = client.put("new", 0).expect("a put");
+    assert!(
+        new_job.0 > 1_000_000_000,
+        "{new_job} may collide with an ID of the old cluster"
+    );
 
     // What was acknowledged before the backup and not delivered until it was saved is there.
     let mut worker = self::client(&nodes, 0, "busy");
     let mut found = BTreeSet::new();
     while let Some((job, body)) = worker.reserve(0).expect("a reserve") {
         worker
-            .demand(&Request::Delete(job), &Reply::Deleted)
+            .expect_reply(&Request::Delete(job), &Reply::Deleted)
             .expect("a delete");
         assert!(found.insert(body));
     }
-    let is_there = |body: &&String| found.contains(*body) || delivered.contains(*body);
-    let lost: Vec<_> = acknowledged.iter().filter(|body| !is_there(body)).collect();
+    let is_accounted_for = |body: &&String| found.contains(*body) || delivered.contains(*body);
+    let lost: Vec<_> = acknowledged
+        .iter()
+        .filter(|body| !is_accounted_for(body))
+        .collect();
     assert!(lost.is_empty(), "{lost:?}");
 
     // Nothing is done twice where a node is there already.
-    let (code, said) = trellis(&nodes, &["restore", &file, "--data-dir", &path(&nodes, 0)]);
-    assert_eq!(code, 73, "it runs: {said}");
+    let (code, output) = trellis(
+        &nodes,
+        &["restore", &file, "--data-dir", &data_dir_arg(&nodes, 0)],
+    );
+    assert_eq!(code, 73, "the node is running: {output}");
 }
 
-fn path(nodes: &Nodes, node: usize) -> String {
+fn data_dir_arg(nodes: &Nodes, node: usize) -> String {
     nodes.data_dir(node).display().to_string()
 }
 
 #[test]
-fn a_folder_keeps_as_many_backups_as_it_is_told_and_everything_else() {
+fn saving_with_keep_deletes_the_oldest_backups_and_no_unrelated_file() {
     let nodes = Nodes::start(1);
-    let folder = temporary_folder().expect("a folder");
-    let into = folder.path().display().to_string();
+    let dir = temporary_dir().expect("a directory");
+    let dir_arg = dir.path().display().to_string();
     let names = || -> BTreeSet<String> {
-        let items = fs::read_dir(folder.path()).expect("a folder");
+        let items = fs::read_dir(dir.path()).expect("a directory");
         items
             .map(|item| {
                 item.expect("an item")
@@ -189,50 +198,51 @@ fn a_folder_keeps_as_many_backups_as_it_is_told_and_everything_else() {
             })
             .collect()
     };
-    let put = |name: &str, bytes: &[u8]| fs::write(folder.path().join(name), bytes).expect("room");
-    let first = done(&nodes, &["backup", "save", &into]);
+    let write = |name: &str, bytes: &[u8]| fs::write(dir.path().join(name), bytes).expect("room");
+    let first = trellis_json(&nodes, &["backup", "save", &dir_arg]);
     let first = PathBuf::from(first["file"].as_str().expect("a name"));
     let backup = fs::read(&first).expect("a backup");
     // Older ones of this cluster, one of another, and what only looks alike.
     for day in 1..=3 {
-        put(&format!("trellis-2020010{day}T000000Z.trellis"), &backup);
+        write(&format!("trellis-2020010{day}T000000Z.trellis"), &backup);
     }
-    put("trellis-20200104T000000Z.trellis.part", &backup[..99]);
-    let foreign = [
+    write("trellis-20200104T000000Z.trellis.part", &backup[..99]);
+    let unrelated = [
         "trellis-20200105T000000Z.trellis",
         "jobs.trellis",
         "trellis-old.trellis",
         "notes",
     ];
-    put(foreign[0], b"no backup");
-    for name in &foreign[1..] {
-        put(name, &backup);
+    write(unrelated[0], b"no backup");
+    for name in &unrelated[1..] {
+        write(name, &backup);
     }
-    wait_for("next second, which gives a new name", || {
-        match done(&nodes, &["backup", "info", &first.display().to_string()]) {
-            said if said["written_ms"].as_u64() < Some(now_ms() - 1_100) => Ok(()),
-            said => Err(said),
-        }
-    });
+    wait_for(
+        "next second, which gives a new name",
+        || match trellis_json(&nodes, &["backup", "info", &first.display().to_string()]) {
+            output if output["written_ms"].as_u64() < Some(now_ms() - 1_100) => Ok(()),
+            output => Err(output),
+        },
+    );
 
-    let second = done(&nodes, &["backup", "save", &into, "--keep", "3"]);
-    let mut wanted: BTreeSet<String> = foreign.map(str::to_owned).into();
-    wanted.insert("trellis-20200103T000000Z.trellis".to_owned());
+    let second = trellis_json(&nodes, &["backup", "save", &dir_arg, "--keep", "3"]);
+    let mut expected: BTreeSet<String> = unrelated.map(str::to_owned).into();
+    expected.insert("trellis-20200103T000000Z.trellis".to_owned());
     for file in [&first, Path::new(second["file"].as_str().expect("a name"))] {
-        wanted.insert(
+        expected.insert(
             file.file_name()
                 .expect("a name")
                 .to_string_lossy()
                 .into_owned(),
         );
     }
-    assert_eq!(names(), wanted, "{second:#}");
+    assert_eq!(names(), expected, "{second:#}");
 
-    let (code, said) = trellis(
+    let (code, output) = trellis(
         &nodes,
-        &["backup", "save", &format!("{into}/new"), "--keep", "3"],
+        &["backup", "save", &format!("{dir_arg}/new"), "--keep", "3"],
     );
-    assert!(code == 64 && said.contains("directory"), "{said}");
+    assert!(code == 64 && output.contains("directory"), "{output}");
 }
 
 fn now_ms() -> u64 {
@@ -242,55 +252,54 @@ fn now_ms() -> u64 {
 
 /// Two of three disks are lost for good.
 #[test]
-fn one_survivor_goes_on_with_all_that_it_has_and_the_old_ones_stop() {
+fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
     let mut nodes = Nodes::start(3);
-    let jobs = put_some(&nodes);
+    let jobs = put_sample_jobs(&nodes);
     let survivor = 2;
-    let folder = path(&nodes, survivor);
+    let dir = data_dir_arg(&nodes, survivor);
     // The other two are a majority, so the survivor may lag until it has served a read.
-    assert_eq!(states(&nodes, survivor), ["13", "1", "5", "1"]);
+    assert_eq!(job_counts(&nodes, survivor), ["13", "1", "5", "1"]);
     nodes.kill(survivor);
     // What it does not hear of is what may be lost.
-    let mut unheard = client(&nodes, 0, "unheard");
-    let put = unheard.put("told while it was away", 0).expect("a put");
+    let mut producer = client(&nodes, 0, "unheard");
+    let lost_job = producer.put("told while it was away", 0).expect("a put");
 
-    let (code, said) = trellis(&nodes, &["recover", "--data-dir", &folder]);
+    let (code, output) = trellis(&nodes, &["recover", "--data-dir", &dir]);
     assert!(
-        code == 0 && said.contains("the cluster is still running"),
-        "{said}"
+        code == 0 && output.contains("the cluster is still running"),
+        "{output}"
     );
     for node in 0..2 {
         nodes.kill(node);
     }
     let old = nodes.copy();
-    fs::remove_dir_all(nodes.data_dir(0)).expect("the folder goes");
-    fs::remove_dir_all(nodes.data_dir(1)).expect("the folder goes");
+    fs::remove_dir_all(nodes.data_dir(0)).expect("the directory is removed");
+    fs::remove_dir_all(nodes.data_dir(1)).expect("the directory is removed");
 
-    let said = done(&nodes, &["recover", "--data-dir", &folder]);
-    println!("{said:#}");
-    assert_eq!(said["refused"], Value::Null);
-    assert_eq!(said["jobs"], jobs.len());
-    let (code, wrong) = trellis(
-        &nodes,
-        &["recover", "--data-dir", &folder, "--give-up", "0"],
-    );
-    assert_eq!(code, 64, "{wrong}");
-    let cluster = said["cluster"].as_str().expect("an id");
-    let words = ["recover", "--data-dir", &folder, "--give-up", cluster];
-    let new = done(&nodes, &words)["new_cluster"].clone();
+    let output = trellis_json(&nodes, &["recover", "--data-dir", &dir]);
+    println!("{output:#}");
+    assert_eq!(output["refused"], Value::Null);
+    assert_eq!(output["jobs"], jobs.len());
+    let (code, error_output) = trellis(&nodes, &["recover", "--data-dir", &dir, "--give-up", "0"]);
+    assert_eq!(code, 64, "{error_output}");
+    let cluster = output["cluster"].as_str().expect("an id");
+    let args = ["recover", "--data-dir", &dir, "--give-up", cluster];
+    let new = trellis_json(&nodes, &args)["new_cluster"].clone();
 
-    nodes.run(survivor);
+    nodes.start_node(survivor);
     wait_for("survivor that serves", || match nodes.status(survivor) {
         status if status["ready"] == true => Ok(()),
         status => Err((status, nodes.log(survivor))),
     });
-    wait_for("jobs as they were", || match states(&nodes, survivor) {
-        seen if seen == ["14", "0", "5", "1"] => Ok(()),
-        seen => Err(seen),
+    wait_for("jobs as they were", || match job_counts(&nodes, survivor) {
+        counts if counts == ["14", "0", "5", "1"] => Ok(()),
+        counts => Err(counts),
     });
     let mut client = client(&nodes, survivor, "kept");
     assert_eq!(
-        client.ask(&Request::Peek(put)).expect("an answer"),
+        client
+            .request(&Request::Peek(lost_job))
+            .expect("a response"),
         Reply::NotFound
     );
 
@@ -300,8 +309,8 @@ fn one_survivor_goes_on_with_all_that_it_has_and_the_old_ones_stop() {
         .args([old.data_dir(1), nodes.data_dir(1)])
         .status();
     assert!(copied.expect("cp").success());
-    nodes.run(1);
-    let code = nodes.wait_until_it_ends(1).code();
+    nodes.start_node(1);
+    let code = nodes.wait_for_exit(1).code();
     assert_eq!(code, Some(76), "{}", nodes.log(1));
     assert!(
         nodes.log(1).contains("has been replaced"),
@@ -310,10 +319,10 @@ fn one_survivor_goes_on_with_all_that_it_has_and_the_old_ones_stop() {
     );
 
     // With empty folders both come in by themselves.
-    fs::remove_dir_all(nodes.data_dir(1)).expect("the folder goes");
-    nodes.run(0);
-    nodes.run(1);
-    nodes.wait_until_all_serve();
+    fs::remove_dir_all(nodes.data_dir(1)).expect("the directory is removed");
+    nodes.start_node(0);
+    nodes.start_node(1);
+    nodes.wait_until_ready();
     assert_eq!(nodes.status(0)["cluster"], new);
     let request = Request::Put {
         priority: Priority(0),
@@ -322,8 +331,11 @@ fn one_survivor_goes_on_with_all_that_it_has_and_the_old_ones_stop() {
         body: Bytes::from_static(b"after"),
     };
     let new = self::client(&nodes, 1, "kept")
-        .ask(&request)
-        .expect("an answer");
+        .request(&request)
+        .expect("a response");
     // A client remembers the ID of the lost job.
-    assert!(matches!(new, Reply::Inserted(job) if job > put), "{new:?}");
+    assert!(
+        matches!(new, Reply::Inserted(job) if job > lost_job),
+        "{new:?}"
+    );
 }

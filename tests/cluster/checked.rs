@@ -15,15 +15,15 @@ use std::{
 use rustix::process::Pid;
 use trellis_checker::{
     check,
-    history::{self, Bounds, Demands, Header, NodeEvent, Stage},
+    history::{self, FaultStage, Header, NodeEvent, Requirements, TimeBounds},
 };
 use trellis_testkit::{
     process::{Cluster, trellis_binary},
-    recording::{Address, Recording},
+    recording::{NodeAddress, Recording},
 };
 
 /// What a test may say by the environment.
-fn setting<T: std::str::FromStr>(name: &str, default: T) -> T {
+fn env_or<T: std::str::FromStr>(name: &str, default: T) -> T {
     env::var(name)
         .ok()
         .and_then(|text| text.parse().ok())
@@ -31,7 +31,7 @@ fn setting<T: std::str::FromStr>(name: &str, default: T) -> T {
 }
 
 /// A history on disk that goes unless it is needed.
-struct Story {
+struct CheckedRun {
     path: PathBuf,
     seed: u64,
     cluster: Cluster,
@@ -40,22 +40,22 @@ struct Story {
     killed: RefCell<BTreeMap<u16, Option<Pid>>>,
 }
 
-fn name_of(node: u16) -> String {
+fn node_name(node: u16) -> String {
     format!("n{node}")
 }
 
-impl Story {
-    fn begin(name: &str, faults: u64) -> Self {
-        let seed = setting("CHECKED_SEED", 1);
-        let profile: String = setting("CHECKED_PROFILE", "mixed".to_owned());
+impl CheckedRun {
+    fn start(name: &str, faults: u64) -> Self {
+        let seed = env_or("CHECKED_SEED", 1);
+        let profile: String = env_or("CHECKED_PROFILE", "mixed".to_owned());
         println!(
             "replay: CHECKED_SEED={seed} CHECKED_PROFILE={profile} sh tests/scripts/cargo.sh test -p trellis-tests --test cluster checked::{name}"
         );
         let binary = trellis_binary().expect("a trellis binary");
-        let cluster = Cluster::start_reviving(&binary, 3).expect("a cluster");
+        let cluster = Cluster::start_with_auto_restart(&binary, 3).expect("a cluster");
         let nodes = (0..cluster.nodes())
-            .map(|node| Address {
-                name: name_of(node),
+            .map(|node| NodeAddress {
+                name: node_name(node),
                 clients: cluster.address(node),
                 admin: Some(cluster.admin_address(node)),
             })
@@ -64,17 +64,17 @@ impl Story {
             "trellis-checked-{name}-{}.jsonl",
             std::process::id()
         ));
-        let demands = Demands {
+        let requirements = Requirements {
             acknowledged: 100,
             faults,
             finals: 3,
         };
         let header = Header {
-            bounds: Bounds {
+            bounds: TimeBounds {
                 early_ms: 400,
-                ..Bounds::default()
+                ..TimeBounds::default()
             },
-            ..Header::of_processes("processes", seed, &profile, demands)
+            ..Header::for_processes("processes", seed, &profile, requirements)
         };
         let recording = Recording::start(&path, header, nodes).expect("a file for the history");
         let killed = RefCell::default();
@@ -89,58 +89,61 @@ impl Story {
 
     /// kill -9; whoever started the node starts it again after three seconds.
     fn kill(&self, node: u16) {
-        let name = name_of(node);
+        let name = node_name(node);
         let pid = self.cluster.pid(node);
-        let gone = self.cluster.kill(node).is_ok();
+        let was_killed = self.cluster.kill(node).is_ok();
         self.killed.borrow_mut().insert(node, pid.ok());
-        self.recording.node(&name, NodeEvent::Killed);
+        self.recording.record_node_event(&name, NodeEvent::Killed);
         self.recording
-            .nemesis(1, "kill -9", &[&name], Stage::Once, gone);
+            .record_nemesis(1, "kill -9", &[&name], FaultStage::Once, was_killed);
     }
 
     /// Waits until nodes that were killed answer again.
-    fn wait_for(&self, nodes: &[u16]) {
+    fn wait_for_restart(&self, nodes: &[u16]) {
         for node in nodes {
-            let before = self.killed.borrow().get(node).copied().flatten();
-            let until = Instant::now() + Duration::from_secs(60);
+            let killed_pid = self.killed.borrow().get(node).copied().flatten();
+            let deadline = Instant::now() + Duration::from_secs(60);
             let is_back = || {
-                self.cluster.pid(*node).is_ok_and(|pid| Some(pid) != before)
+                self.cluster
+                    .pid(*node)
+                    .is_ok_and(|pid| Some(pid) != killed_pid)
                     && TcpStream::connect(self.cluster.address(*node)).is_ok()
             };
             while !is_back() {
-                let name = name_of(*node);
+                let name = node_name(*node);
                 assert!(
-                    Instant::now() < until,
-                    "{name} does not come back\n{}",
+                    Instant::now() < deadline,
+                    "{name} did not restart\n{}",
                     self.cluster.log()
                 );
                 thread::sleep(Duration::from_millis(50));
             }
-            self.recording.node(&name_of(*node), NodeEvent::Started);
+            self.recording
+                .record_node_event(&node_name(*node), NodeEvent::Started);
         }
     }
 
     /// SIGSTOP, or SIGCONT.
-    fn freeze(&self, node: u16, frozen: bool) {
-        let (done, stage) = if frozen {
-            (self.cluster.freeze(node), Stage::Begin)
+    fn set_frozen(&self, node: u16, frozen: bool) {
+        let (result, stage) = if frozen {
+            (self.cluster.freeze(node), FaultStage::Begin)
         } else {
-            (self.cluster.thaw(node), Stage::End)
+            (self.cluster.thaw(node), FaultStage::End)
         };
         self.recording
-            .nemesis(6, "SIGSTOP", &[&name_of(node)], stage, done.is_ok());
+            .record_nemesis(6, "SIGSTOP", &[&node_name(node)], stage, result.is_ok());
     }
 
-    fn end(mut self) -> io::Result<()> {
-        let answered = self.recording.answered();
-        println!("seed {}: {answered} answers", self.seed);
-        if let Err(words) = self.recording.end() {
-            panic!("{words}\n{}", self.cluster.log());
+    fn finish(mut self) -> io::Result<()> {
+        let reply_count = self.recording.reply_count();
+        println!("seed {}: {reply_count} answers", self.seed);
+        if let Err(error) = self.recording.drain_and_finish() {
+            panic!("{error}\n{}", self.cluster.log());
         }
         let verdict = check(history::read_file(&self.path)?).map_err(io::Error::other)?;
         println!("{verdict}");
         assert!(
-            verdict.is_sound(),
+            verdict.passed(),
             "{verdict}\nthe history is {}\n{}",
             self.path.display(),
             self.cluster.log()
@@ -153,61 +156,61 @@ impl Story {
 }
 
 /// How long the faults go on.
-fn seconds(default: u64) -> Duration {
-    Duration::from_secs(setting("CHECKED_SECONDS", default))
+fn run_duration(default: u64) -> Duration {
+    Duration::from_secs(env_or("CHECKED_SECONDS", default))
 }
 
 #[test]
-fn without_a_fault_no_promise_is_broken() {
-    let story = Story::begin("without_a_fault", 0);
-    thread::sleep(seconds(5));
-    story.end().expect("a history that can be read");
+fn without_a_fault_no_invariant_is_violated() {
+    let run = CheckedRun::start("without_a_fault", 0);
+    thread::sleep(run_duration(5));
+    run.finish().expect("a history that can be read");
 }
 
 #[test]
-fn nodes_are_killed_one_after_the_other_and_no_promise_is_broken() {
-    let story = Story::begin("nodes_are_killed", 2);
-    let begin = Instant::now();
+fn nodes_are_killed_in_turn_and_no_invariant_is_violated() {
+    let run = CheckedRun::start("nodes_are_killed", 2);
+    let started_at = Instant::now();
     for (round, victim) in (0..3).cycle().enumerate() {
         thread::sleep(Duration::from_millis(2_500));
-        story.kill(victim);
-        story.wait_for(&[victim]);
+        run.kill(victim);
+        run.wait_for_restart(&[victim]);
         // Two at least, however long one takes to come back.
-        if round > 0 && begin.elapsed() > seconds(8) {
+        if round > 0 && started_at.elapsed() > run_duration(8) {
             break;
         }
     }
-    story.end().expect("a history that can be read");
+    run.finish().expect("a history that can be read");
 }
 
 /// One freezes longer than elections take, and than the lease now and then; another dies meanwhile.
 #[test]
-fn a_node_is_frozen_while_another_is_killed_and_no_promise_is_broken() {
-    let story = Story::begin("a_node_is_frozen", 2);
-    let begin = Instant::now();
+fn a_node_is_frozen_while_another_is_killed_and_no_invariant_is_violated() {
+    let run = CheckedRun::start("a_node_is_frozen", 2);
+    let started_at = Instant::now();
     for (frozen, freeze_ms) in (0..3)
         .cycle()
         .zip([2_000, 5_000, 12_000].into_iter().cycle())
     {
         let victim = (frozen + 1) % 3;
         thread::sleep(Duration::from_millis(2_000));
-        story.freeze(frozen, true);
+        run.set_frozen(frozen, true);
         thread::sleep(Duration::from_millis(freeze_ms / 2));
-        story.kill(victim);
+        run.kill(victim);
         thread::sleep(Duration::from_millis(freeze_ms / 2));
-        story.freeze(frozen, false);
-        story.wait_for(&[victim]);
-        if begin.elapsed() > seconds(8) {
+        run.set_frozen(frozen, false);
+        run.wait_for_restart(&[victim]);
+        if started_at.elapsed() > run_duration(8) {
             break;
         }
     }
-    story.end().expect("a history that can be read");
+    run.finish().expect("a history that can be read");
 }
 
 #[test]
-fn two_nodes_and_then_all_are_killed_and_no_promise_is_broken() {
-    let story = Story::begin("two_nodes_and_then_all", 2);
-    let begin = Instant::now();
+fn two_nodes_and_then_all_are_killed_and_no_invariant_is_violated() {
+    let run = CheckedRun::start("two_nodes_and_then_all", 2);
+    let started_at = Instant::now();
     for round in 0_u16.. {
         thread::sleep(Duration::from_millis(2_500));
         let victims: Vec<u16> = match round % 2 {
@@ -215,12 +218,12 @@ fn two_nodes_and_then_all_are_killed_and_no_promise_is_broken() {
             _ => vec![0, 1, 2],
         };
         for victim in &victims {
-            story.kill(*victim);
+            run.kill(*victim);
         }
-        story.wait_for(&victims);
-        if begin.elapsed() > seconds(10) && round % 2 == 1 {
+        run.wait_for_restart(&victims);
+        if started_at.elapsed() > run_duration(10) && round % 2 == 1 {
             break;
         }
     }
-    story.end().expect("a history that can be read");
+    run.finish().expect("a history that can be read");
 }

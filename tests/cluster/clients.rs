@@ -27,54 +27,54 @@ const CLIENTS: &[&str] = &[
 ];
 
 /// A story has pauses of three seconds; the rest is for a busy machine.
-const STORY_MAX: Duration = Duration::from_secs(90);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How many stories are told at the same time.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 #[test]
-fn every_client_tells_its_story_over_followers() {
+fn every_client_library_works_through_followers() {
     let binary = trellis_binary().expect("the binary was built");
     let cluster = Cluster::start(&binary, 3).expect("a cluster");
-    let followers = Roles::of(&cluster).followers;
+    let followers = Roles::discover(&cluster).followers;
     let [worker, producer] = followers[..] else {
         panic!("two of three nodes follow: {followers:?}");
     };
-    all_tell(cluster.address(worker), cluster.address(producer));
+    run_all_clients(cluster.address(worker), cluster.address(producer));
 }
 
 #[test]
-fn beanstalkd_hears_the_same_stories() {
+fn every_client_library_works_with_beanstalkd() {
     let server = Server::start(ServerCommand {
         program: "beanstalkd".into(),
-        first: Vec::new(),
+        leading_args: Vec::new(),
         flags: Vec::new(),
-        always_stores: false,
-        more: |_| Vec::new(),
+        always_persistent: false,
+        port_args: |_| Vec::new(),
     })
     .expect("beanstalkd is installed (make test installs it)");
-    all_tell(server.address(), server.address());
+    run_all_clients(server.address(), server.address());
 }
 
 /// Runs all programs, a few at a time, and fails with what the failed ones said.
-fn all_tell(worker: SocketAddr, producer: SocketAddr) {
+fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
     let mut waiting = CLIENTS.iter();
-    let mut telling: Vec<Story> = Vec::new();
+    let mut running: Vec<ClientProcess> = Vec::new();
     let mut failures = Vec::new();
     loop {
-        while telling.len() < AT_ONCE
+        while running.len() < CONCURRENCY
             && let Some(client) = waiting.next()
         {
-            telling.push(Story::begin(client, worker, producer));
+            running.push(ClientProcess::spawn(client, worker, producer));
         }
-        if telling.is_empty() {
+        if running.is_empty() {
             break;
         }
-        for mut story in std::mem::take(&mut telling) {
-            match story.ended() {
-                None => telling.push(story),
-                Some(Ok(said)) => println!("{}:\n{said}", story.client),
-                Some(Err(failure)) => failures.push(format!("{}: {failure}", story.client)),
+        for mut process in std::mem::take(&mut running) {
+            match process.try_finish() {
+                None => running.push(process),
+                Some(Ok(output)) => println!("{}:\n{output}", process.client),
+                Some(Err(failure)) => failures.push(format!("{}: {failure}", process.client)),
             }
         }
         thread::sleep(Duration::from_millis(20));
@@ -83,17 +83,17 @@ fn all_tell(worker: SocketAddr, producer: SocketAddr) {
 }
 
 /// A program at work.
-struct Story {
+struct ClientProcess {
     client: &'static str,
     child: Child,
-    begun: Instant,
+    started_at: Instant,
 }
 
-impl Story {
-    fn begin(client: &'static str, worker: SocketAddr, producer: SocketAddr) -> Self {
-        let folder = Path::new("clients");
+impl ClientProcess {
+    fn spawn(client: &'static str, worker: SocketAddr, producer: SocketAddr) -> Self {
+        let dir = Path::new("clients");
         let child = Command::new("sh")
-            .arg(folder.join("run.sh"))
+            .arg(dir.join("run.sh"))
             .arg(client)
             .env("ADDR", worker.to_string())
             .env("PUT_ADDR", producer.to_string())
@@ -105,42 +105,42 @@ impl Story {
         Self {
             client,
             child,
-            begun: Instant::now(),
+            started_at: Instant::now(),
         }
     }
 
     /// `None` while it runs; then what it said, as an error unless it told the whole story.
-    fn ended(&mut self) -> Option<Result<String, String>> {
+    fn try_finish(&mut self) -> Option<Result<String, String>> {
         let status = match self.child.try_wait() {
             Ok(Some(status)) => status,
-            Ok(None) if self.begun.elapsed() < STORY_MAX => return None,
+            Ok(None) if self.started_at.elapsed() < CLIENT_TIMEOUT => return None,
             Ok(None) | Err(_) => {
                 let _ = self.child.kill();
                 let _ = self.child.wait();
-                let said = self.said();
+                let output = self.read_output();
                 return Some(Err(format!(
-                    "not over after {STORY_MAX:?}; it said\n{said}"
+                    "not over after {CLIENT_TIMEOUT:?}; it said\n{output}"
                 )));
             }
         };
-        let said = self.said();
+        let output = self.read_output();
         // A missing library is a failure like any other: the programs say what they miss.
-        if status.success() && said.lines().any(|line| line.starts_with("ok ")) {
-            Some(Ok(said))
+        if status.success() && output.lines().any(|line| line.starts_with("ok ")) {
+            Some(Ok(output))
         } else {
-            Some(Err(format!("{status}; it said\n{said}")))
+            Some(Err(format!("{status}; it said\n{output}")))
         }
     }
 
     /// A story is a few lines, so the pipes hold it until the end.
-    fn said(&mut self) -> String {
-        let mut said = String::new();
+    fn read_output(&mut self) -> String {
+        let mut output = String::new();
         if let Some(out) = &mut self.child.stdout {
-            let _ = out.read_to_string(&mut said);
+            let _ = out.read_to_string(&mut output);
         }
         if let Some(err) = &mut self.child.stderr {
-            let _ = err.read_to_string(&mut said);
+            let _ = err.read_to_string(&mut output);
         }
-        said
+        output
     }
 }

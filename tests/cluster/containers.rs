@@ -12,45 +12,45 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use trellis_store::{Quarantine, QuarantineKind};
 use trellis_testkit::{
-    certificates::{Authority, Kind},
-    process::{Killed, temporary_folder, trellis_binary, without_settings},
+    certificates::{CertificateAuthority, CertificateKind},
+    process::{KillOnDrop, clean_command, temporary_dir, trellis_binary},
 };
 use trellis_tests::{Client, Nodes, wait_for};
 use trellis_types::TubeName;
 
 /// `trellis` with the words of `line`, run in `directory`.
 fn command(directory: &Path, line: &str) -> Command {
-    let mut command = without_settings(&trellis_binary().expect("the binary was built"));
+    let mut command = clean_command(&trellis_binary().expect("the binary was built"));
     command.args(line.split(' ')).current_dir(directory);
     command
 }
 
 /// Asserts the exit code and a part of the output. Returns standard output.
 #[track_caller]
-fn expect(directory: &Path, line: &str, code: i32, part: &str) -> Vec<u8> {
+fn expect_output(directory: &Path, line: &str, code: i32, expected_text: &str) -> Vec<u8> {
     let output = command(directory, line).output().expect("it runs");
     let text = [&output.stdout[..], &output.stderr].concat();
     let text = String::from_utf8_lossy(&text);
     assert_eq!(output.status.code(), Some(code), "{line}: {text}");
-    assert!(text.contains(part), "{line}: {text}");
+    assert!(text.contains(expected_text), "{line}: {text}");
     output.stdout
 }
 
 fn put(nodes: &Nodes) {
     let tube = TubeName::parse(b"kept").expect("a valid name");
-    let mut client = Client::at_tube(nodes.address(0), &tube).expect("a client");
+    let mut client = Client::for_tube(nodes.address(0), &tube).expect("a client");
     client.put("job", 0).expect("a put");
 }
 
 #[test]
-fn a_directory_stands_for_its_latest_valid_backup() {
+fn a_directory_argument_selects_its_latest_valid_backup() {
     let nodes = Nodes::start(1);
-    let directory = temporary_folder().expect("a directory");
-    let here = directory.path();
-    let backups = here.join("backups");
+    let directory = temporary_dir().expect("a directory");
+    let work_dir = directory.path();
+    let backups = work_dir.join("backups");
     fs::create_dir(&backups).expect("a directory");
-    expect(here, "backup list backups", 0, "no backups");
-    expect(here, "restore backups -b data", 65, "no valid backup");
+    expect_output(work_dir, "backup list backups", 0, "no backups");
+    expect_output(work_dir, "restore backups -b data", 65, "no valid backup");
 
     // Names sort in the opposite order of time.
     for name in ["d.trellis", "c", "b.trellis", "a.trellis"] {
@@ -59,7 +59,7 @@ fn a_directory_stands_for_its_latest_valid_backup() {
             "backup save backups/{name} --addr {}",
             nodes.admin_address(0)
         );
-        expect(here, &line, 0, "saved");
+        expect_output(work_dir, &line, 0, "saved");
     }
     let read = |name: &str| fs::read(backups.join(name)).expect("a backup");
     let write = |name: &str, bytes: &[u8]| fs::write(backups.join(name), bytes).expect("a file");
@@ -74,11 +74,16 @@ fn a_directory_stands_for_its_latest_valid_backup() {
     write("b.trellis", &damaged);
     write("notes", b"not a backup");
 
-    let listed = expect(here, "backup list backups --verify --json", 0, "");
+    let listed = expect_output(work_dir, "backup list backups --verify --json", 0, "");
     let listed: Value = serde_json::from_slice(&listed).expect("JSON");
     let listed = listed["backups"].as_array().expect("a list").iter();
     let listed: Vec<_> = listed
-        .map(|it| (it["file"].as_str().expect("a name"), it["error"].is_null()))
+        .map(|backup| {
+            (
+                backup["file"].as_str().expect("a name"),
+                backup["error"].is_null(),
+            )
+        })
         .collect();
     assert_eq!(
         listed,
@@ -89,51 +94,61 @@ fn a_directory_stands_for_its_latest_valid_backup() {
             ("backups/d.trellis", true)
         ]
     );
-    expect(here, "backup list backups", 0, "truncated");
-    expect(here, "backup verify backups", 0, "backups/c is valid");
-    expect(here, "backup info backups", 0, "2 jobs");
+    expect_output(work_dir, "backup list backups", 0, "truncated");
+    expect_output(work_dir, "backup verify backups", 0, "backups/c is valid");
+    expect_output(work_dir, "backup info backups", 0, "2 jobs");
     assert_eq!(
-        expect(here, "backup copy backups -", 0, "skipping"),
+        expect_output(work_dir, "backup copy backups -", 0, "skipping"),
         read("c")
     );
 
-    expect(here, "restore missing --if-empty -b data", 74, "missing");
-    expect(
-        here,
+    expect_output(
+        work_dir,
+        "restore missing --if-empty -b data",
+        74,
+        "missing",
+    );
+    expect_output(
+        work_dir,
         "restore backups --if-empty -b data",
         0,
         "restored 2 jobs",
     );
-    expect(
-        here,
+    expect_output(
+        work_dir,
         "restore missing --if-empty -b data",
         0,
         "nothing to do",
     );
 
-    fs::create_dir(here.join("copies")).expect("a directory");
+    fs::create_dir(work_dir.join("copies")).expect("a directory");
     for (name, code, files) in [("b.trellis", 65, 0), ("c", 0, 1), ("c", 1, 1)] {
         let input = File::open(backups.join(name)).expect("a backup");
-        let output = command(here, "backup copy - copies").stdin(input).output();
+        let output = command(work_dir, "backup copy - copies")
+            .stdin(input)
+            .output();
         assert_eq!(output.expect("it runs").status.code(), Some(code), "{name}");
-        let found = fs::read_dir(here.join("copies")).expect("a directory");
+        let found = fs::read_dir(work_dir.join("copies")).expect("a directory");
         assert_eq!(found.count(), files, "{name}");
     }
-    assert_eq!(expect(here, "backup copy copies -", 0, ""), read("c"));
+    assert_eq!(
+        expect_output(work_dir, "backup copy copies -", 0, ""),
+        read("c")
+    );
 }
 
 #[test]
-fn the_upgrade_check_follows_a_cluster_to_its_loss_and_recovery_is_repeatable() {
+fn the_upgrade_check_reports_each_lost_node_and_recovery_is_repeatable() {
     let mut nodes = Nodes::start(3);
     put(&nodes);
-    let here = nodes.data_dir(0).parent().expect("a parent").to_owned();
+    let work_dir = nodes.data_dir(0).parent().expect("a parent").to_owned();
     let address = nodes.admin_address(0);
-    let check = |flags: &str, code: i32, part: &str| {
-        expect(
-            &here,
+    let check = |flags: &str, code: i32, expected_text: &str| {
+        expect_output(
+            &work_dir,
             &format!("upgrade check --addr {address} {flags}"),
             code,
-            part,
+            expected_text,
         );
     };
     check("--replicas 3 --wait 30", 0, "all voters are available");
@@ -156,8 +171,8 @@ fn the_upgrade_check_follows_a_cluster_to_its_loss_and_recovery_is_repeatable() 
 
     nodes.kill(1);
     wait_for_present(&nodes, 1);
-    let mut scale = command(&here, &format!("scale --to 1 --addr {address}"));
-    let mut scale = Killed(scale.stderr(Stdio::piped()).spawn().expect("it runs"));
+    let mut scale = command(&work_dir, &format!("scale --to 1 --addr {address}"));
+    let mut scale = KillOnDrop(scale.stderr(Stdio::piped()).spawn().expect("it runs"));
     let line = first_error_line(&mut scale);
     assert!(
         line.contains("no quorum") && line.contains("trellis-1, trellis-2"),
@@ -171,12 +186,12 @@ fn the_upgrade_check_follows_a_cluster_to_its_loss_and_recovery_is_repeatable() 
     check("--allow-missing", 69, "");
     check("--allow-no-cluster", 0, "no cluster");
 
-    let recover = |flags: &str, code: i32, part: &str| {
-        expect(
-            &here,
+    let recover = |flags: &str, code: i32, expected_text: &str| {
+        expect_output(
+            &work_dir,
             &format!("recover --if-needed --only-on trellis-0 {flags}"),
             code,
-            part,
+            expected_text,
         );
     };
     recover(
@@ -193,18 +208,25 @@ fn the_upgrade_check_follows_a_cluster_to_its_loss_and_recovery_is_repeatable() 
     let flags = format!("--give-up {cluster} --name trellis-0 -b node-0");
     recover(&flags, 0, "first node");
     // As if the first run had ended before it removed the node's quarantine.
-    let note = Quarantine {
+    let quarantine = Quarantine {
         kind: QuarantineKind::Ahead,
-        why: "it has entries that the cluster has lost".to_owned(),
+        reason: "it has entries that the cluster has lost".to_owned(),
     };
-    note.write(&here.join("node-0")).expect("a note");
+    quarantine
+        .write(&work_dir.join("node-0"))
+        .expect("the quarantine file is written");
     recover(&flags, 0, "already replaced");
-    nodes.run(0);
-    expect(&here, &format!("health --wait 30 --addr {address}"), 0, "");
+    nodes.start_node(0);
+    expect_output(
+        &work_dir,
+        &format!("health --wait 30 --addr {address}"),
+        0,
+        "",
+    );
     assert_eq!(nodes.status(0)["jobs"], 1);
 }
 
-fn first_error_line(child: &mut Killed) -> String {
+fn first_error_line(child: &mut KillOnDrop) -> String {
     let mut line = String::new();
     let mut errors = BufReader::new(child.0.stderr.as_mut().expect("a pipe"));
     errors.read_line(&mut line).expect("a line");
@@ -213,28 +235,28 @@ fn first_error_line(child: &mut Killed) -> String {
 
 #[test]
 fn settings_and_tokens_can_be_prepared_without_files() {
-    let directory = temporary_folder().expect("a directory");
-    let here = directory.path();
+    let directory = temporary_dir().expect("a directory");
+    let work_dir = directory.path();
     let check = "config check --set admin_access=access.toml";
-    expect(here, check, 78, "access.toml");
-    expect(here, &format!("{check} --skip-files"), 0, "");
-    expect(
-        here,
+    expect_output(work_dir, check, 78, "access.toml");
+    expect_output(work_dir, &format!("{check} --skip-files"), 0, "");
+    expect_output(
+        work_dir,
         &format!("{check} --skip-files --set log_fromat=json"),
         78,
         "log_fromat",
     );
 
-    let output = expect(here, "token create ci --rights admin --file -", 0, "");
-    assert_eq!(fs::read_dir(here).expect("a directory").count(), 0);
+    let output = expect_output(work_dir, "token create ci --rights admin --file -", 0, "");
+    assert_eq!(fs::read_dir(work_dir).expect("a directory").count(), 0);
     let output = String::from_utf8(output).expect("text");
     let (token, entry) = output.split_once('\n').expect("two parts");
     assert!(
         entry.contains("\"ci\"") && !entry.contains(token),
         "{output}"
     );
-    fs::write(here.join("access.toml"), entry).expect("a file");
-    expect(here, check, 0, "");
+    fs::write(work_dir.join("access.toml"), entry).expect("a file");
+    expect_output(work_dir, check, 0, "");
 }
 
 #[test]
@@ -242,7 +264,7 @@ fn idle_exits_cleanly_on_sigterm() {
     let idle = command(Path::new("."), "idle")
         .stderr(Stdio::piped())
         .spawn();
-    let mut idle = Killed(idle.expect("it runs"));
+    let mut idle = KillOnDrop(idle.expect("it runs"));
     assert!(first_error_line(&mut idle).starts_with("idle"));
     kill_process(Pid::from_child(&idle.0), Signal::TERM).expect("it is running");
     assert_eq!(idle.0.wait().expect("it exits").code(), Some(0));
@@ -250,10 +272,10 @@ fn idle_exits_cleanly_on_sigterm() {
 
 #[test]
 fn a_cluster_runs_on_ipv6_addresses_with_tls_between_nodes() {
-    let certificates = temporary_folder().expect("a directory");
-    let authority = Authority::new("test").expect("a CA");
-    let filled = authority.fill(certificates.path(), &["::1"], Kind::Server);
-    filled.expect("certificates");
+    let certificates = temporary_dir().expect("a directory");
+    let authority = CertificateAuthority::new("test").expect("a CA");
+    let written = authority.write_tls_dir(certificates.path(), &["::1"], CertificateKind::Server);
+    written.expect("certificates");
     let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
     for node in 0..3 {
         let launch = nodes.launch(node);
@@ -266,10 +288,10 @@ fn a_cluster_runs_on_ipv6_addresses_with_tls_between_nodes() {
             format!("--set=peer_tls_dir={}", certificates.path().display()),
         ];
     }
-    nodes.run_all();
-    nodes.work(0, 2, "over IPv6");
+    nodes.start_all();
+    nodes.put_and_reserve(0, 2, "over IPv6");
     for line in ["upgrade check --wait 30", "member transfer-leader"] {
         let line = format!("{line} --addr {}", nodes.admin_address(1));
-        expect(certificates.path(), &line, 0, "");
+        expect_output(certificates.path(), &line, 0, "");
     }
 }

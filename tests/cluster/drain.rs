@@ -2,17 +2,17 @@
 
 use std::process::Stdio;
 
-use trellis_testkit::process::{Killed, trellis_binary, without_settings};
+use trellis_testkit::process::{KillOnDrop, clean_command, trellis_binary};
 use trellis_tests::{Nodes, wait_for};
 
 /// Starts a drain whose limit is far longer than the test waits.
-fn start_drain(nodes: &Nodes, node: usize) -> Killed {
-    let child = without_settings(&trellis_binary().expect("the binary was built"))
+fn start_drain(nodes: &Nodes, node: usize) -> KillOnDrop {
+    let child = clean_command(&trellis_binary().expect("the binary was built"))
         .args(["drain", "--wait", "600", "--addr"])
         .arg(nodes.admin_address(node).to_string())
         .stdout(Stdio::null())
         .spawn();
-    Killed(child.expect("it runs"))
+    KillOnDrop(child.expect("it runs"))
 }
 
 fn wait_for_step(nodes: &Nodes, node: usize, end: &str) {
@@ -23,12 +23,12 @@ fn wait_for_step(nodes: &Nodes, node: usize, end: &str) {
 }
 
 /// Node 2 is down, and node 0 waits for it.
-fn waiting_cluster() -> (Nodes, Killed) {
+fn waiting_cluster() -> (Nodes, KillOnDrop) {
     let mut nodes = Nodes::start(3);
     nodes.kill(2);
     let drain = start_drain(&nodes, 0);
     wait_for_step(&nodes, 0, "waiting for trellis-2");
-    nodes.work(1, 1, "served while node 0 waits");
+    nodes.put_and_reserve(1, 1, "served while node 0 waits");
     wait_for_step(&nodes, 0, "waiting for trellis-2");
     (nodes, drain)
 }
@@ -49,7 +49,7 @@ fn a_node_outside_a_majority_does_not_wait() {
 
     // After a restart it is not admitted to the cluster at all.
     nodes.kill(0);
-    nodes.run(0);
+    nodes.start_node(0);
     wait_for("node that waits for its peers", || match nodes.status(0) {
         status if status["stage"] == "hello" => Ok(()),
         status => Err(status),

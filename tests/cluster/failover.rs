@@ -3,21 +3,21 @@
 use std::time::{Duration, Instant};
 
 use trellis_testkit::process::{Cluster, trellis_binary};
-use trellis_tests::{Client, Load, Roles, rounds, summary};
+use trellis_tests::{Client, Load, Roles, print_summary, rounds};
 use trellis_types::{JobId, Priority, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 fn tube(name: &str) -> TubeName {
-    TubeName::parse(name.as_bytes()).expect("a good name")
+    TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
 /// Promise P4: clients of the others see nothing but a pause.
 #[test]
-fn the_leader_dies_and_clients_of_the_others_see_a_pause() {
+fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
     let mut gaps = Vec::new();
     for round in 0..rounds(2) {
-        let cluster = start();
-        let roles = Roles::of(&cluster);
+        let cluster = start_cluster();
+        let roles = Roles::discover(&cluster);
         let survivors: Vec<_> = roles
             .followers
             .iter()
@@ -25,23 +25,23 @@ fn the_leader_dies_and_clients_of_the_others_see_a_pause() {
             .collect();
 
         // A hold and a wait, on different nodes, that must both live on.
-        let mut holder = Client::at_tube(survivors[0], &tube("held")).expect("a client");
-        let held = holder.put("held", 0).expect("a put");
+        let mut holder = Client::for_tube(survivors[0], &tube("held")).expect("a client");
+        let reserved_job = holder.put("held", 0).expect("a put");
         assert_eq!(
             holder.reserve(5).expect("a reserve"),
-            Some((held, "held".into()))
+            Some((reserved_job, "held".into()))
         );
-        let mut waiter = Client::at_tube(survivors[1], &tube("quiet")).expect("a client");
+        let mut waiter = Client::for_tube(survivors[1], &tube("quiet")).expect("a client");
         waiter.send(&Request::Reserve).expect("sent");
 
         let load = Load::start(&survivors, "load", 4, 4).expect("clients");
         load.wait_for_puts(500);
-        let killed = Instant::now();
-        cluster.kill(roles.leader).expect("it lived");
+        let killed_at = Instant::now();
+        cluster.kill(roles.leader).expect("the node was running");
         load.wait_for_puts(500);
         let ledger = load.finish();
 
-        let gap = ledger.gap_since(killed);
+        let gap = ledger.longest_gap_since(killed_at);
         println!(
             "round {round}: {} puts, gap {} ms",
             ledger.acknowledged.len(),
@@ -52,20 +52,20 @@ fn the_leader_dies_and_clients_of_the_others_see_a_pause() {
         ledger.assert_each_delivered_once();
         let others = roles.followers.iter().zip(&survivors);
         let others: Vec<_> = others.map(|(node, address)| (*node, *address)).collect();
-        assert_ne!(Roles::among(&others).leader, roles.leader);
+        assert_ne!(Roles::discover_among(&others).leader, roles.leader);
 
         holder
-            .demand(&Request::Delete(held), &Reply::Deleted)
-            .expect("the hold lived on");
-        let mut producer = Client::at_tube(survivors[0], &tube("quiet")).expect("a client");
+            .expect_reply(&Request::Delete(reserved_job), &Reply::Deleted)
+            .expect("the reservation survived");
+        let mut producer = Client::for_tube(survivors[0], &tube("quiet")).expect("a client");
         let job = producer.put("at last", 0).expect("a put");
         let body = "at last".into();
         assert_eq!(
-            waiter.hear().expect("the wait lived on"),
+            waiter.receive().expect("the blocked reserve survived"),
             Reply::Reserved { job, body }
         );
     }
-    let (_, longest) = summary("gap after kill -9 of the leader", &mut gaps);
+    let (_, longest) = print_summary("gap after kill -9 of the leader", &mut gaps);
     // The goal is a second; a machine that also compiles gets more.
     assert!(longest < Duration::from_secs(5), "{gaps:?}");
 }
@@ -74,29 +74,32 @@ fn the_leader_dies_and_clients_of_the_others_see_a_pause() {
 #[test]
 fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
     for round in 0..rounds(1) {
-        let mut cluster = start();
+        let mut cluster = start_cluster();
         let addresses: Vec<_> = (0..cluster.nodes())
             .map(|node| cluster.address(node))
             .collect();
 
         // Jobs in every state that outlives its client.
         let states = tube("states");
-        let mut client = Client::at_tube(addresses[0], &states).expect("a client");
+        let mut client = Client::for_tube(addresses[0], &states).expect("a client");
         let mut put = |body: &str, delay| client.put(body, delay).expect("a put");
         let [deleted, buried, delayed] =
             [put("deleted", 0), put("buried", 0), put("delayed", 3600)];
         for job in [deleted, buried] {
             assert_eq!(
-                client.reserve(5).expect("a reserve").map(|it| it.0),
+                client
+                    .reserve(5)
+                    .expect("a reserve")
+                    .map(|reserved| reserved.0),
                 Some(job)
             );
         }
         let priority = Priority(7);
         client
-            .demand(&Request::Delete(deleted), &Reply::Deleted)
+            .expect_reply(&Request::Delete(deleted), &Reply::Deleted)
             .expect("a delete");
         client
-            .demand(
+            .expect_reply(
                 &Request::Bury {
                     job: buried,
                     priority,
@@ -107,39 +110,39 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
 
         let load = Load::start(&addresses, "load", 4, 0).expect("clients");
         load.wait_for_puts(1000);
-        cluster.kill_all_and_restart().expect("they come back");
+        cluster.kill_all_and_restart().expect("the nodes restart");
         let ledger = load.finish();
 
-        let mut client = Client::at_tube(cluster.address(1), &tube("load")).expect("a client");
-        let seen = client
+        let mut client = Client::for_tube(cluster.address(1), &tube("load")).expect("a client");
+        let stats = client
             .statistics(&Request::StatsTube(tube("load")))
             .expect("statistics");
-        let present: usize = seen["current-jobs-ready"].parse().expect("a number");
+        let ready_count: usize = stats["current-jobs-ready"].parse().expect("a number");
         println!(
-            "round {round}: {} puts acknowledged, {} unknown, {present} there",
+            "round {round}: {} puts acknowledged, {} unknown, {ready_count} there",
             ledger.acknowledged.len(),
             ledger.unknown.len()
         );
-        assert_eq!(seen["total-jobs"], present.to_string());
+        assert_eq!(stats["total-jobs"], ready_count.to_string());
 
         // Everything comes out once, in order, and nothing is missing.
-        let mut last = JobId(0);
+        let mut last_id = JobId(0);
         let mut bodies = std::collections::BTreeSet::new();
-        for _ in 0..present {
+        for _ in 0..ready_count {
             let (job, body) = client
                 .reserve(5)
                 .expect("a reserve")
                 .expect("as many as counted");
-            assert!(job > last, "{job:?} after {last:?}");
-            last = job;
+            assert!(job > last_id, "{job:?} after {last_id:?}");
+            last_id = job;
             if let Some(id) = ledger.acknowledged.get(&body) {
-                assert_eq!(*id, job, "the id that was told for {body}");
+                assert_eq!(*id, job, "the acknowledged ID of {body}");
             } else {
-                assert!(ledger.unknown.contains(&body), "nobody put {body}");
+                assert!(ledger.unknown.contains(&body), "no client put {body}");
             }
             assert!(bodies.insert(body), "{job:?} came twice");
             client
-                .demand(&Request::Delete(job), &Reply::Deleted)
+                .expect_reply(&Request::Delete(job), &Reply::Deleted)
                 .expect("a delete");
         }
         let missing: Vec<_> = ledger
@@ -150,22 +153,25 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
         assert!(missing.is_empty(), "acknowledged and missing: {missing:?}");
         assert_eq!(client.reserve(0).expect("a reserve"), None);
 
-        let mut client = Client::at_tube(cluster.address(2), &states).expect("a client");
+        let mut client = Client::for_tube(cluster.address(2), &states).expect("a client");
         client
-            .demand(&Request::Peek(deleted), &Reply::NotFound)
-            .expect("what is deleted stays so");
+            .expect_reply(&Request::Peek(deleted), &Reply::NotFound)
+            .expect("a deleted job stays deleted");
         for (job, state) in [(buried, "buried"), (delayed, "delayed")] {
-            let seen = client
+            let stats = client
                 .statistics(&Request::StatsJob(job))
                 .expect("statistics");
-            assert_eq!(seen["state"], state);
+            assert_eq!(stats["state"], state);
         }
         let next = client.put("the next", 0).expect("a put");
-        assert!(next > last, "ids go on: {next:?} after {last:?}");
+        assert!(
+            next > last_id,
+            "IDs must keep increasing: {next:?} after {last_id:?}"
+        );
     }
 }
 
-fn start() -> Cluster {
+fn start_cluster() -> Cluster {
     let binary = trellis_binary().expect("the binary was built");
     Cluster::start(&binary, 3).expect("a cluster")
 }

@@ -1,25 +1,25 @@
 //! Process tests of the cluster: the beanstalkd protocol, failover, membership, backups and upgrades.
 
 mod addresses;
+mod api_errors;
 mod applications;
 mod backup;
+mod basics;
 mod checked;
 mod clients;
 mod containers;
-mod copies;
+mod data_dirs;
 mod drain;
-mod everyday;
+mod duplicates;
 mod failover;
-mod folders;
 mod groups;
 mod mixed_versions;
-mod moving;
+mod partition;
+mod protocol;
 mod proxy;
-mod secured;
-mod silence;
-mod small;
+mod resource_limits;
 mod takeover;
-mod talks;
+mod tls;
 mod toolchain;
-mod troubles;
+mod transfer;
 mod upgrade;

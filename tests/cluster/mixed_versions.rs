@@ -8,12 +8,12 @@ use std::{
 
 use trellis_checker::{
     check,
-    history::{self, Demands, Header, NodeEvent, Stage, managed::ManagedLoad},
+    history::{self, FaultStage, Header, NodeEvent, Requirements, managed::ManagedLoad},
 };
 use trellis_queue::FEATURE_LEVEL;
 use trellis_testkit::{
     process::trellis_binary,
-    recording::{Address, Apis, Recording},
+    recording::{ApiConfig, NodeAddress, Recording},
 };
 use trellis_tests::{Nodes, Release, wait_for};
 
@@ -31,10 +31,10 @@ fn output(command: &mut Command) -> String {
 }
 
 fn wait_for_scenarios(recording: &Recording, count: u32) {
-    let target = recording.managed().begun() + count;
+    let target = recording.managed().started_count() + count;
     wait_for("scenarios to complete", || {
-        let begun = recording.managed().begun();
-        (begun >= target).then_some(()).ok_or(begun)
+        let started = recording.managed().started_count();
+        (started >= target).then_some(()).ok_or(started)
     });
 }
 
@@ -52,16 +52,16 @@ fn assert_equal_digests(nodes: &Nodes) {
     }
 }
 
-fn replace(nodes: &mut Nodes, recording: &Recording, node: usize, program: &Path) {
+fn replace_binary(nodes: &mut Nodes, recording: &Recording, node: usize, program: &Path) {
     let name = nodes.launch(node).name.clone();
-    recording.nemesis(UPGRADE, "replace", &[&name], Stage::Begin, true);
+    recording.record_nemesis(UPGRADE, "replace", &[&name], FaultStage::Begin, true);
     assert!(nodes.stop(node).success(), "{}", nodes.log(node));
-    recording.node(&name, NodeEvent::Killed);
+    recording.record_node_event(&name, NodeEvent::Killed);
     nodes.launch(node).binary = program.to_owned();
-    nodes.run(node);
-    recording.node(&name, NodeEvent::Started);
-    nodes.wait_until_all_serve();
-    recording.nemesis(UPGRADE, "replace", &[&name], Stage::End, true);
+    nodes.start_node(node);
+    recording.record_node_event(&name, NodeEvent::Started);
+    nodes.wait_until_ready();
+    recording.record_nemesis(UPGRADE, "replace", &[&name], FaultStage::End, true);
     wait_for_scenarios(recording, 4);
     assert_equal_digests(nodes);
 }
@@ -71,12 +71,12 @@ fn levels(nodes: &Nodes) -> [Option<u64>; 3] {
 }
 
 #[test]
-fn release_1a58b01_agrees_rolls_back_and_finishes_the_upgrade_under_managed_load() {
+fn release_1a58b01_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
     check_upgrade_from(Release::V0_2);
 }
 
 #[test]
-fn release_1f0abf3_agrees_rolls_back_and_finishes_the_upgrade_under_managed_load() {
+fn release_1f0abf3_is_upgraded_and_rolled_back_with_equal_digests_under_managed_load() {
     check_upgrade_from(Release::V0_1);
 }
 
@@ -87,11 +87,11 @@ fn check_upgrade_from(release: Release) {
         "replay: TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-tests --test cluster mixed_versions::release_{}",
         release.commit
     );
-    let old = release.program();
+    let old = release.binary();
     let new = trellis_binary().expect("the binary was built");
 
     let mut nodes = Nodes::prepare(3, &old);
-    let mut apis = Apis {
+    let mut apis = ApiConfig {
         addresses: Vec::new(),
         receiver: Ipv4Addr::LOCALHOST,
         level: release.level,
@@ -100,17 +100,19 @@ fn check_upgrade_from(release: Release) {
     for node in 0..3 {
         let launch = nodes.launch(node);
         let api = SocketAddr::new(launch.clients.ip(), launch.clients.port() + 3);
-        launch.variables.extend(Apis::variables(api, apis.receiver));
+        launch
+            .variables
+            .extend(ApiConfig::variables(api, apis.receiver));
         apis.addresses.push(api);
-        addresses.push(Address {
+        addresses.push(NodeAddress {
             name: launch.name.clone(),
             clients: launch.clients,
             admin: Some(launch.admin),
         });
     }
-    nodes.run_all();
+    nodes.start_all();
 
-    let demands = Demands {
+    let requirements = Requirements {
         acknowledged: 100,
         faults: 5,
         finals: 3,
@@ -120,7 +122,7 @@ fn check_upgrade_from(release: Release) {
             concurrency: 12,
             all_faults_known: false,
         }),
-        ..Header::of_processes("mixed-versions", seed, "timers", demands)
+        ..Header::for_processes("mixed-versions", seed, "timers", requirements)
     };
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("history.jsonl");
@@ -130,7 +132,7 @@ fn check_upgrade_from(release: Release) {
 
     for (program, count) in [(&new, 1), (&old, 1), (&new, 3)] {
         for node in 0..count {
-            replace(&mut nodes, &recording, node, program);
+            replace_binary(&mut nodes, &recording, node, program);
         }
         assert_eq!(
             levels(&nodes),
@@ -147,14 +149,14 @@ fn check_upgrade_from(release: Release) {
             .then_some(())
             .ok_or(levels)
     });
-    recording.managed().reached_level(FEATURE_LEVEL);
+    recording.managed().raise_level(FEATURE_LEVEL);
     wait_for_scenarios(&recording, 6);
 
-    recording.end().expect("final states");
+    recording.drain_and_finish().expect("final states");
     assert_equal_digests(&nodes);
     let verdict = check(history::read_file(&file).expect("a history")).expect("a valid history");
     assert!(
-        verdict.is_sound(),
+        verdict.passed(),
         "{verdict}history: {}",
         directory.keep().display()
     );

@@ -9,8 +9,8 @@ use std::{
 };
 
 use trellis_testkit::{
-    certificates::{Authority, Kind},
-    process::{Killed, free_base_port, free_port, temporary_folder, trellis_binary},
+    certificates::{CertificateAuthority, CertificateKind},
+    process::{KillOnDrop, free_base_port, free_port, temporary_dir, trellis_binary},
 };
 use trellis_tests::{Nodes, wait_for};
 
@@ -47,10 +47,11 @@ fn assert_refused(nodes: &Nodes, address: SocketAddr, request: &str, message: &s
 
 #[test]
 fn the_allow_list_and_the_log_use_the_address_that_haproxy_sends() {
-    let directory = temporary_folder().expect("a directory");
-    let authority = Authority::new("test").expect("a CA");
-    let filled = authority.fill(directory.path(), &["127.0.0.1"], Kind::Server);
-    filled.expect("certificates");
+    let directory = temporary_dir().expect("a directory");
+    let authority = CertificateAuthority::new("test").expect("a CA");
+    let written =
+        authority.write_tls_dir(directory.path(), &["127.0.0.1"], CertificateKind::Server);
+    written.expect("certificates");
     let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
     let mut nodes = Nodes::prepare(1, &trellis_binary().expect("the binary was built"));
     let (plain, tls) = (nodes.address(0), local(free_port().expect("a port")));
@@ -60,7 +61,7 @@ fn the_allow_list_and_the_log_use_the_address_that_haproxy_sends() {
         "--set=proxy_protocol_from=127.0.0.2".to_owned(),
         "--set=listen_allow=127.0.0.1,192.0.2.1".to_owned(),
     ];
-    nodes.run_all();
+    nodes.start_all();
 
     let secure = format!("{tls} ssl ca-file {}/ca.crt", directory.path().display());
     let (trusted, denied) = ("source 127.0.0.2", Some("192.0.2.9 is not in listen_allow"));
@@ -114,7 +115,7 @@ fn the_allow_list_and_the_log_use_the_address_that_haproxy_sends() {
         .args(["-db", "-f"])
         .arg(&file)
         .spawn();
-    let _haproxy = Killed(haproxy.expect("HAProxy is installed"));
+    let _haproxy = KillOnDrop(haproxy.expect("HAProxy is installed"));
 
     for (port, (_, server, refusal)) in (base..).zip(&cases) {
         match refusal {

@@ -17,7 +17,10 @@ fn busy_worker(nodes: &Nodes, node: usize) -> (Client, JobId) {
     let mut worker = connect(nodes.address(node));
     let job = worker.put("work", 0).expect("a job");
     assert_eq!(
-        worker.reserve(10).expect("a reply").map(|it| it.0),
+        worker
+            .reserve(10)
+            .expect("a reply")
+            .map(|reserved| reserved.0),
         Some(job)
     );
     (worker, job)
@@ -42,19 +45,19 @@ fn a_worker_that_retries_at_once_finishes_its_job() {
         let (_worker, job) = busy_worker(&nodes, victim);
         let mut retry = connect(nodes.address((victim + 1) % 3));
         retry
-            .demand(&Request::Delete(job), &Reply::NotFound)
-            .expect("the job of a live worker is its own");
+            .expect_reply(&Request::Delete(job), &Reply::NotFound)
+            .expect("a live worker's job cannot be taken over");
         nodes.kill(victim);
         retry
-            .demand(&Request::Delete(job), &Reply::Deleted)
+            .expect_reply(&Request::Delete(job), &Reply::Deleted)
             .expect("a takeover");
-        nodes.run(victim);
-        nodes.wait_until_all_serve();
+        nodes.start_node(victim);
+        nodes.wait_until_ready();
     }
 }
 
 #[test]
-fn a_dead_node_gets_no_more_jobs_and_its_counters_stay() {
+fn a_dead_node_gets_no_more_jobs_and_its_counters_are_kept() {
     let mut nodes = Nodes::start(3);
     let leader = nodes.leader();
     let victim = (leader + 1) % 3;
@@ -73,7 +76,10 @@ fn a_dead_node_gets_no_more_jobs_and_its_counters_stay() {
     assert_eq!(statistic(&mut client, &Request::Stats, "cmd-put"), "1");
     let job = client.put("work", 0).expect("a job");
     assert_eq!(
-        client.reserve(0).expect("a reply").map(|it| it.0),
+        client
+            .reserve(0)
+            .expect("a reply")
+            .map(|reserved| reserved.0),
         Some(job)
     );
     assert_eq!(
@@ -81,8 +87,8 @@ fn a_dead_node_gets_no_more_jobs_and_its_counters_stay() {
         "1"
     );
 
-    nodes.run(victim);
-    nodes.wait_until_all_serve();
+    nodes.start_node(victim);
+    nodes.wait_until_ready();
     assert_eq!(
         statistic(
             &mut connect(nodes.address(victim)),
@@ -98,7 +104,7 @@ fn a_change_of_leader_suspends_no_node() {
     let nodes = Nodes::start(3);
     for _ in 0..3 {
         let address = nodes.admin_address(nodes.leader()).to_string();
-        let mut command = trellis_testkit::process::without_settings(
+        let mut command = trellis_testkit::process::clean_command(
             &trellis_binary().expect("the binary was built"),
         );
         let output = command
@@ -129,7 +135,7 @@ fn keep_reservations_ttr_outlasts_the_node_lease() {
             .map(String::from)
             .into();
     }
-    nodes.run_all();
+    nodes.start_all();
     let leader = nodes.leader();
     let (_worker, job) = busy_worker(&nodes, (leader + 1) % 3);
     nodes.kill((leader + 1) % 3);
@@ -142,18 +148,18 @@ fn keep_reservations_ttr_outlasts_the_node_lease() {
     let mut retry = connect(nodes.address(leader));
     assert_eq!(retry.reserve(1).expect("a reply"), None);
     retry
-        .demand(&Request::Touch(job), &Reply::Touched)
+        .expect_reply(&Request::Touch(job), &Reply::Touched)
         .expect("a takeover");
 }
 
 #[test]
-fn sigterm_waits_for_a_running_job_and_a_second_signal_keeps_it() {
+fn sigterm_waits_for_running_jobs_and_a_second_signal_leaves_them_reserved() {
     let mut nodes = Nodes::start(3);
     let ((mut first, finished), (_second, kept)) = (busy_worker(&nodes, 0), busy_worker(&nodes, 0));
     nodes.signal(0, Signal::TERM);
     wait_until_draining(&nodes, 0);
     first
-        .demand(&Request::Delete(finished), &Reply::Deleted)
+        .expect_reply(&Request::Delete(finished), &Reply::Deleted)
         .expect("the connection stays");
     first.put("next", 0).expect("the connection stays");
     assert!(
@@ -164,20 +170,20 @@ fn sigterm_waits_for_a_running_job_and_a_second_signal_keeps_it() {
     assert!(nodes.stop(0).success());
     let mut retry = connect(nodes.address(1));
     retry
-        .demand(&Request::Touch(kept), &Reply::Touched)
+        .expect_reply(&Request::Touch(kept), &Reply::Touched)
         .expect("a takeover");
 }
 
 #[test]
-fn a_whole_cluster_does_not_wait_for_its_workers() {
+fn stopping_all_nodes_does_not_wait_for_workers() {
     let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
     for node in 0..3 {
         nodes.launch(node).flags = vec!["--set=drain_timeout_s=600".to_owned()];
     }
-    nodes.run_all();
+    nodes.start_all();
     let _workers = [0, 1, 2].map(|node| busy_worker(&nodes, node));
     (0..3).for_each(|node| nodes.signal(node, Signal::TERM));
     for node in 0..3 {
-        assert!(nodes.wait_until_it_ends(node).success());
+        assert!(nodes.wait_for_exit(node).success());
     }
 }

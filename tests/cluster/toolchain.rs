@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-use trellis_testkit::process::temporary_folder;
+use trellis_testkit::process::temporary_dir;
 
 /// Writes to the same places as `rustup-init`, including the user's files unless it is told not to.
 const INSTALLER: &str = r#"#!/bin/sh
@@ -72,7 +72,7 @@ fn write_script(path: &Path, body: &str) {
 
 /// Installs the groups of all tiers as this user, on a system with hardly any program. Returns the error output.
 fn install_on_bare_system(user_id: u32, apt_get: &str) -> String {
-    let home = temporary_folder().expect("a directory");
+    let home = temporary_dir().expect("a directory");
     let bin = home.path().join("bin");
     fs::create_dir(&bin).expect("a directory");
     for tool in "awk dirname env grep ln mkdir mktemp rm sh sort tail tr".split(' ') {
@@ -87,7 +87,7 @@ fn install_on_bare_system(user_id: u32, apt_get: &str) -> String {
 }
 
 #[test]
-fn an_ordinary_user_is_told_all_missing_packages_in_one_message() {
+fn a_non_root_user_gets_one_message_with_all_missing_packages() {
     let errors = install_on_bare_system(1000, "exit 1");
     assert_eq!(errors.lines().count(), 1, "{errors}");
     let packages: Vec<_> = errors.split_whitespace().collect();
@@ -114,7 +114,7 @@ fn packages_cannot_start_or_enable_a_service() {
 
 #[test]
 fn rust_is_installed_into_the_build_cache_and_nowhere_else() {
-    let home = temporary_folder().expect("a directory");
+    let home = temporary_dir().expect("a directory");
     let home = home.path();
     fs::create_dir_all(home.join(".cargo/bin")).expect("a directory");
     for tool in ["cargo", "rustc"] {

@@ -12,10 +12,10 @@ use trellis_wire::beanstalk::{
     client::{ReplyDecoder, encode_request},
 };
 
-use crate::roles::pairs;
+use crate::roles::parse_yaml_pairs;
 
 /// Longer than anything that a client is asked to sit out.
-const PATIENCE: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client that asks one thing at a time and waits for the answer.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl Client {
     pub fn connect(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(READ_TIMEOUT))?;
         let decoder = ReplyDecoder::new();
         Ok(Self { stream, decoder })
     }
@@ -43,7 +43,7 @@ impl Client {
     /// # Errors
     ///
     /// As [`Self::connect`], or the server answers something unexpected.
-    pub fn at_tube(address: SocketAddr, tube: &TubeName) -> io::Result<Self> {
+    pub fn for_tube(address: SocketAddr, tube: &TubeName) -> io::Result<Self> {
         let mut client = Self::connect(address)?;
         let default = TubeName::parse(b"default").map_err(io::Error::other)?;
         for request in [
@@ -51,7 +51,7 @@ impl Client {
             Request::Watch(tube.clone()),
             Request::Ignore(default),
         ] {
-            match client.ask(&request)? {
+            match client.request(&request)? {
                 Reply::Using(_) | Reply::Watching(_) => {}
                 other => return Err(unexpected(&request, &other)),
             }
@@ -64,9 +64,9 @@ impl Client {
     /// # Errors
     ///
     /// As the socket has it, or no reply of the protocol.
-    pub fn ask(&mut self, request: &Request) -> io::Result<Reply> {
+    pub fn request(&mut self, request: &Request) -> io::Result<Reply> {
         self.send(request)?;
-        self.hear()
+        self.receive()
     }
 
     /// Sends one request.
@@ -85,7 +85,7 @@ impl Client {
     /// # Errors
     ///
     /// As the socket has it, or no reply of the protocol.
-    pub fn hear(&mut self) -> io::Result<Reply> {
+    pub fn receive(&mut self) -> io::Result<Reply> {
         let mut bytes = [0; 4096];
         loop {
             if let Some(reply) = self.decoder.step() {
@@ -103,12 +103,12 @@ impl Client {
     /// # Errors
     ///
     /// As the socket has it, or it was closed.
-    pub fn hears_within(&mut self, time: Duration) -> io::Result<bool> {
-        self.stream.set_read_timeout(Some(time))?;
+    pub fn reply_arrives_within(&mut self, timeout: Duration) -> io::Result<bool> {
+        self.stream.set_read_timeout(Some(timeout))?;
         let mut byte = [0];
-        let seen = self.stream.peek(&mut byte);
-        self.stream.set_read_timeout(Some(PATIENCE))?;
-        match seen {
+        let peeked = self.stream.peek(&mut byte);
+        self.stream.set_read_timeout(Some(READ_TIMEOUT))?;
+        match peeked {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(_) => Ok(true),
             Err(error)
@@ -135,7 +135,7 @@ impl Client {
             ttr: Seconds(3600),
             body: Bytes::copy_from_slice(body.as_bytes()),
         };
-        match self.ask(&request)? {
+        match self.request(&request)? {
             Reply::Inserted(job) => Ok(job),
             other => Err(unexpected(&request, &other)),
         }
@@ -148,7 +148,7 @@ impl Client {
     /// As [`Self::ask`], or any other answer.
     pub fn reserve(&mut self, seconds: u32) -> io::Result<Option<(JobId, String)>> {
         let request = Request::ReserveWithTimeout(Seconds(seconds));
-        match self.ask(&request)? {
+        match self.request(&request)? {
             Reply::Reserved { job, body } => Ok(Some((job, text(&body)))),
             Reply::TimedOut => Ok(None),
             other => Err(unexpected(&request, &other)),
@@ -160,9 +160,9 @@ impl Client {
     /// # Errors
     ///
     /// As [`Self::ask`], or any other answer.
-    pub fn demand(&mut self, request: &Request, wanted: &Reply) -> io::Result<()> {
-        let reply = self.ask(request)?;
-        if reply == *wanted {
+    pub fn expect_reply(&mut self, request: &Request, expected: &Reply) -> io::Result<()> {
+        let reply = self.request(request)?;
+        if reply == *expected {
             Ok(())
         } else {
             Err(unexpected(request, &reply))
@@ -175,8 +175,8 @@ impl Client {
     ///
     /// As [`Self::ask`], or any other answer.
     pub fn statistics(&mut self, request: &Request) -> io::Result<BTreeMap<String, String>> {
-        match self.ask(request)? {
-            Reply::Ok(yaml) => Ok(pairs(&text(&yaml))),
+        match self.request(request)? {
+            Reply::Ok(yaml) => Ok(parse_yaml_pairs(&text(&yaml))),
             other => Err(unexpected(request, &other)),
         }
     }

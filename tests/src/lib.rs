@@ -7,34 +7,36 @@ mod nodes;
 pub mod receiver;
 mod releases;
 mod roles;
-mod small;
+mod small_machines;
 pub mod user;
 
 pub use client::Client;
 pub use load::{Ledger, Load};
-pub use network::Network;
+pub use network::NamespaceCluster;
 pub use nodes::Nodes;
 pub use releases::Release;
 pub use roles::{Roles, stats, wait_for};
-pub use small::SmallMachines;
+pub use small_machines::SmallMachines;
 pub use trellis_testkit::admin::{get, status};
 
 /// How many times a story is told: `TRELLIS_ROUNDS`, or `few` for every commit.
-pub fn rounds(few: usize) -> usize {
-    let asked = std::env::var("TRELLIS_ROUNDS").ok();
-    asked.and_then(|text| text.parse().ok()).unwrap_or(few)
+pub fn rounds(default: usize) -> usize {
+    let configured = std::env::var("TRELLIS_ROUNDS").ok();
+    configured
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(default)
 }
 
 /// Sorts, prints the median and the longest, and returns both.
-pub fn summary(
-    what: &str,
+pub fn print_summary(
+    label: &str,
     times: &mut [std::time::Duration],
 ) -> (std::time::Duration, std::time::Duration) {
     times.sort();
     let median = times.get(times.len() / 2).copied().unwrap_or_default();
     let longest = times.last().copied().unwrap_or_default();
     println!(
-        "{what}: median {} ms, longest {} ms of {}",
+        "{label}: median {} ms, longest {} ms of {}",
         median.as_millis(),
         longest.as_millis(),
         times.len()

@@ -32,10 +32,10 @@ pub struct Ledger {
 
 impl Ledger {
     /// The longest time without any acknowledged put between `from` and the end.
-    pub fn gap_since(&self, from: Instant) -> Duration {
-        let mut last = from;
+    pub fn longest_gap_since(&self, start: Instant) -> Duration {
+        let mut last = start;
         let mut gap = Duration::ZERO;
-        for at in self.acknowledged_at.iter().filter(|at| **at >= from) {
+        for at in self.acknowledged_at.iter().filter(|at| **at >= start) {
             gap = gap.max(*at - last);
             last = *at;
         }
@@ -48,33 +48,39 @@ impl Ledger {
     ///
     /// It is not so; it names up to ten bodies.
     pub fn assert_each_delivered_once(&self) {
-        let delivered = |body: &&String| self.delivered.contains_key(*body);
+        let is_delivered = |body: &&String| self.delivered.contains_key(*body);
         let lost: Vec<_> = self
             .acknowledged
             .keys()
-            .filter(|it| !delivered(it))
+            .filter(|entry| !is_delivered(entry))
             .take(10)
             .collect();
         assert!(
             lost.is_empty(),
             "acknowledged and never delivered: {lost:?}"
         );
-        let twice: Vec<_> = self
+        let duplicated: Vec<_> = self
             .delivered
             .iter()
-            .filter(|it| *it.1 > 1)
+            .filter(|entry| *entry.1 > 1)
             .take(10)
             .collect();
-        assert!(twice.is_empty(), "delivered more than once: {twice:?}");
-        let known =
+        assert!(
+            duplicated.is_empty(),
+            "delivered more than once: {duplicated:?}"
+        );
+        let was_put =
             |body: &&String| self.acknowledged.contains_key(*body) || self.unknown.contains(*body);
-        let foreign: Vec<_> = self
+        let never_put: Vec<_> = self
             .delivered
             .keys()
-            .filter(|it| !known(it))
+            .filter(|entry| !was_put(entry))
             .take(10)
             .collect();
-        assert!(foreign.is_empty(), "delivered and never put: {foreign:?}");
+        assert!(
+            never_put.is_empty(),
+            "delivered and never put: {never_put:?}"
+        );
     }
 
     /// No client met an error.
@@ -124,17 +130,17 @@ impl Load {
             workers: Vec::new(),
             tube,
         };
-        for (place, address) in addresses.iter().enumerate() {
+        for (address_index, address) in addresses.iter().enumerate() {
             for number in 0..producers {
-                let client = Client::at_tube(*address, &load.tube)?;
+                let client = Client::for_tube(*address, &load.tube)?;
                 let (ledger, stop) = (Arc::clone(&load.ledger), Arc::clone(&load.stop_putting));
-                let name = format!("{place}-{number}");
+                let name = format!("{address_index}-{number}");
                 load.producers.push(thread::spawn(move || {
                     produce(client, &name, &ledger, &stop)
                 }));
             }
             for _ in 0..workers {
-                let client = Client::at_tube(*address, &load.tube)?;
+                let client = Client::for_tube(*address, &load.tube)?;
                 let (ledger, stop) = (Arc::clone(&load.ledger), Arc::clone(&load.stop_working));
                 load.workers
                     .push(thread::spawn(move || work(client, &ledger, &stop)));
@@ -154,17 +160,17 @@ impl Load {
     ///
     /// It takes longer than 30 s; it shows the errors.
     pub fn wait_for_puts(&self, count: usize) {
-        let wanted = self.ledger().acknowledged.len() + count;
-        let until = Instant::now() + Duration::from_secs(30);
+        let target = self.ledger().acknowledged.len() + count;
+        let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             let ledger = self.ledger();
-            let found = ledger.acknowledged.len();
-            if found >= wanted {
+            let acknowledged = ledger.acknowledged.len();
+            if acknowledged >= target {
                 return;
             }
             assert!(
-                Instant::now() < until,
-                "{found} of {wanted} puts, errors {:?}",
+                Instant::now() < deadline,
+                "{acknowledged} of {target} puts, errors {:?}",
                 ledger.errors
             );
             drop(ledger);
@@ -200,10 +206,10 @@ fn produce(mut client: Client, name: &str, ledger: &Mutex<Ledger>, stop: &Atomic
             return;
         }
         let body = format!("{name}-{number}");
-        let answer = client.put(&body, 0);
+        let result = client.put(&body, 0);
         let at = Instant::now();
         let mut ledger = lock(ledger);
-        match answer {
+        match result {
             Ok(job) => {
                 ledger.acknowledged.insert(body, job);
                 ledger.acknowledged_at.push(at);
@@ -221,7 +227,7 @@ fn work(mut client: Client, ledger: &Mutex<Ledger>, stop: &AtomicBool) {
     loop {
         let stopping = stop.load(Ordering::Relaxed);
         let (job, body) = match client.reserve(1) {
-            Ok(Some(found)) => found,
+            Ok(Some(reserved)) => reserved,
             Ok(None) if stopping => return,
             Ok(None) => continue,
             Err(error) => {
@@ -230,7 +236,7 @@ fn work(mut client: Client, ledger: &Mutex<Ledger>, stop: &AtomicBool) {
             }
         };
         *lock(ledger).delivered.entry(body).or_default() += 1;
-        if let Err(error) = client.demand(&Request::Delete(job), &Reply::Deleted) {
+        if let Err(error) = client.expect_reply(&Request::Delete(job), &Reply::Deleted) {
             lock(ledger)
                 .errors
                 .push(format!("a delete of {job:?}: {error}"));
@@ -244,13 +250,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_the_longest_silence_and_not_the_sum() {
+    fn the_gap_is_the_longest_interval_between_puts() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let ledger = Ledger {
             acknowledged_at: [0, 10, 500, 520].map(at).into(),
             ..Ledger::default()
         };
-        assert_eq!(ledger.gap_since(at(5)), Duration::from_millis(490));
+        assert_eq!(ledger.longest_gap_since(at(5)), Duration::from_millis(490));
     }
 }

@@ -8,27 +8,27 @@ use std::{
 
 use tempfile::TempDir;
 use trellis_testkit::{
-    network::{Filter, Hook, Network as Places, PEER_PORT},
-    process::{Launch, NodeProcess},
+    network::{Filter, Hook, Network as Bridge, PEER_PORT},
+    process::{LaunchConfig, NodeProcess},
 };
 
 /// How long a cluster may take to form.
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster whose nodes have a network each, so that one can fall silent: its process lives and its packets go
 /// nowhere. Needs root. All of it is gone when dropped.
-pub struct Network {
+pub struct NamespaceCluster {
     // Before the places that they live in.
     nodes: Vec<NodeProcess>,
-    silent: Mutex<Vec<(u8, Filter)>>,
-    places: Places,
-    _folder: TempDir,
+    partitions: Mutex<Vec<(u8, Filter)>>,
+    bridge: Bridge,
+    _dir: TempDir,
 }
 
-impl Network {
+impl NamespaceCluster {
     /// True if this process may make networks.
-    pub fn is_possible() -> bool {
-        Places::is_possible()
+    pub fn is_supported() -> bool {
+        Bridge::is_supported()
     }
 
     /// Starts `nodes` nodes and waits until each serves.
@@ -50,35 +50,35 @@ impl Network {
         nodes: u8,
         variables: impl Fn(u8) -> Vec<(String, String)>,
     ) -> io::Result<Self> {
-        let folder = TempDir::with_prefix("trellis-network-")?;
-        let places = Places::lay()?;
+        let dir = TempDir::with_prefix("trellis-network-")?;
+        let bridge = Bridge::create()?;
         let members: Vec<_> = (0..nodes)
             .map(|node| {
-                let address = places.address(node + 1);
+                let address = bridge.address(node + 1);
                 format!("node-{node}={address}:{}", PEER_PORT)
             })
             .collect();
-        let mut all = Vec::new();
+        let mut processes = Vec::new();
         for node in 0..nodes {
-            places.add(node + 1)?;
+            bridge.add_host(node + 1)?;
             let name = format!("node-{node}");
-            let data_dir = folder.path().join(&name);
-            let mut process = NodeProcess::new(Launch {
+            let data_dir = dir.path().join(&name);
+            let mut process = NodeProcess::new(LaunchConfig {
                 initial_members: members.clone(),
                 variables: variables(node),
-                ..places.launch(node + 1, binary, name, data_dir)
+                ..bridge.launch(node + 1, binary, name, data_dir)
             });
             process.start()?;
-            all.push(process);
+            processes.push(process);
         }
-        for node in &mut all {
-            node.wait_until_it_serves(READY_MAX)?;
+        for node in &mut processes {
+            node.wait_until_serving(READY_TIMEOUT)?;
         }
         Ok(Self {
-            nodes: all,
-            silent: Mutex::default(),
-            places,
-            _folder: folder,
+            nodes: processes,
+            partitions: Mutex::default(),
+            bridge,
+            _dir: dir,
         })
     }
 
@@ -92,11 +92,13 @@ impl Network {
     /// # Errors
     ///
     /// iptables can't do it.
-    pub fn silence(&self, node: u8) -> io::Result<()> {
-        for (hook, way) in [(Hook::Output, "-o"), (Hook::Input, "-i")] {
-            let rule = ["!", way, "lo", "-j", "DROP"].map(str::to_owned).into();
-            let filter = Filter::lay(&self.places, node + 1, hook, "silence", &[rule])?;
-            self.silent().push((node, filter));
+    pub fn partition(&self, node: u8) -> io::Result<()> {
+        for (hook, direction) in [(Hook::Output, "-o"), (Hook::Input, "-i")] {
+            let rule = ["!", direction, "lo", "-j", "DROP"]
+                .map(str::to_owned)
+                .into();
+            let filter = Filter::install(&self.bridge, node + 1, hook, "silence", &[rule])?;
+            self.partitions().push((node, filter));
         }
         Ok(())
     }
@@ -107,17 +109,19 @@ impl Network {
     ///
     /// As [`Self::silence`].
     pub fn heal(&self, node: u8) -> io::Result<()> {
-        let of_it = self
-            .silent()
-            .extract_if(.., |it| it.0 == node)
+        let filters = self
+            .partitions()
+            .extract_if(.., |entry| entry.0 == node)
             .collect::<Vec<_>>();
-        for (_, filter) in of_it {
-            filter.lift(&self.places)?;
+        for (_, filter) in filters {
+            filter.remove(&self.bridge)?;
         }
         Ok(())
     }
 
-    fn silent(&self) -> std::sync::MutexGuard<'_, Vec<(u8, Filter)>> {
-        self.silent.lock().unwrap_or_else(PoisonError::into_inner)
+    fn partitions(&self) -> std::sync::MutexGuard<'_, Vec<(u8, Filter)>> {
+        self.partitions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

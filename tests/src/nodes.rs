@@ -7,7 +7,7 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 use trellis_testkit::process::{
-    Launch, NodeProcess, free_base_port, temporary_folder, trellis_binary,
+    LaunchConfig, NodeProcess, free_base_port, temporary_dir, trellis_binary,
 };
 use trellis_types::TubeName;
 
@@ -21,9 +21,9 @@ pub struct Nodes {
     /// Each node, with what it is started with.
     pub nodes: Vec<NodeProcess>,
     /// Whether each node's configuration names all of them; else only its flags do.
-    pub listed: bool,
+    pub list_initial_members: bool,
     // Behind those who use it.
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Nodes {
@@ -35,7 +35,7 @@ impl Nodes {
     pub fn start(count: u16) -> Self {
         let binary = trellis_binary().expect("the binary was built");
         let mut nodes = Self::prepare(count, &binary);
-        nodes.run_all();
+        nodes.start_all();
         nodes
     }
 
@@ -46,12 +46,12 @@ impl Nodes {
     /// There is no free port, or no room for a folder.
     pub fn prepare(count: u16, program: &Path) -> Self {
         let base = free_base_port().expect("ports");
-        let folder = temporary_folder().expect("a folder");
+        let dir = temporary_dir().expect("a temporary directory");
         let node = |node| {
             let name = format!("trellis-{node}");
-            let data_dir = folder.path().join(format!("node-{node}"));
+            let data_dir = dir.path().join(format!("node-{node}"));
             let port = base + 10 * node;
-            NodeProcess::new(Launch::at(
+            NodeProcess::new(LaunchConfig::at(
                 Ipv4Addr::LOCALHOST,
                 port,
                 program,
@@ -61,8 +61,8 @@ impl Nodes {
         };
         Self {
             nodes: (0..count).map(node).collect(),
-            listed: true,
-            _folder: folder,
+            list_initial_members: true,
+            _dir: dir,
         }
     }
 
@@ -83,7 +83,7 @@ impl Nodes {
     }
 
     /// What the node is started with, next time.
-    pub fn launch(&mut self, node: usize) -> &mut Launch {
+    pub fn launch(&mut self, node: usize) -> &mut LaunchConfig {
         &mut self.nodes[node].launch
     }
 
@@ -92,11 +92,11 @@ impl Nodes {
     /// # Panics
     ///
     /// They don't get ready within 30 s.
-    pub fn run_all(&mut self) {
+    pub fn start_all(&mut self) {
         for node in 0..self.nodes.len() {
-            self.run(node);
+            self.start_node(node);
         }
-        self.wait_until_all_serve();
+        self.wait_until_ready();
     }
 
     /// Starts the node; it knows of all peers where they are said to be now.
@@ -104,20 +104,20 @@ impl Nodes {
     /// # Panics
     ///
     /// The program can't be run.
-    pub fn run(&mut self, node: usize) {
-        let members = match self.listed {
+    pub fn start_node(&mut self, node: usize) {
+        let members = match self.list_initial_members {
             true => self.members(),
             false => Vec::new(),
         };
         self.launch(node).initial_members = members;
-        self.nodes[node].start().expect("it can be run");
+        self.nodes[node].start().expect("the node starts");
     }
 
     /// All of them with their peer addresses, as `initial_members` has them.
     pub fn members(&self) -> Vec<String> {
         let launches = self.nodes.iter().map(|node| &node.launch);
         launches
-            .map(|it| format!("{}={}", it.name, it.peers))
+            .map(|launch| format!("{}={}", launch.name, launch.peers))
             .collect()
     }
 
@@ -127,7 +127,7 @@ impl Nodes {
     ///
     /// It does not run.
     pub fn kill(&mut self, node: usize) {
-        self.nodes[node].kill().expect("it lived");
+        self.nodes[node].kill().expect("the node was running");
     }
 
     /// Sends a signal to the node.
@@ -146,7 +146,7 @@ impl Nodes {
     /// It is not running, or does not stop within 30 s.
     pub fn stop(&mut self, node: usize) -> ExitStatus {
         self.signal(node, rustix::process::Signal::TERM);
-        self.wait_until_it_ends(node)
+        self.wait_for_exit(node)
     }
 
     /// Waits until the node has ended by itself.
@@ -154,9 +154,9 @@ impl Nodes {
     /// # Panics
     ///
     /// It was not started, or does not end within 30 s.
-    pub fn wait_until_it_ends(&mut self, node: usize) -> ExitStatus {
-        let ended = self.nodes[node].wait_for_end(std::time::Duration::from_secs(30));
-        ended.expect("an end")
+    pub fn wait_for_exit(&mut self, node: usize) -> ExitStatus {
+        let status = self.nodes[node].wait_for_exit(std::time::Duration::from_secs(30));
+        status.expect("the node exits in time")
     }
 
     /// Where the node has its data.
@@ -189,17 +189,19 @@ impl Nodes {
     /// # Panics
     ///
     /// That takes longer than 30 s.
-    pub fn wait_until_all_serve(&self) {
+    pub fn wait_until_ready(&self) {
         wait_for("node that is ready, of all", || {
-            let seen: Vec<_> = (0..self.nodes.len()).map(|it| self.status(it)).collect();
-            let ready = seen.iter().all(|it| it["ready"] == true);
+            let statuses: Vec<_> = (0..self.nodes.len())
+                .map(|node| self.status(node))
+                .collect();
+            let ready = statuses.iter().all(|node| node["ready"] == true);
             // A door opens a moment after the node says that it is ready.
-            let open = |it| TcpStream::connect(self.address(it)).is_ok();
-            if ready && (0..seen.len()).all(open) {
+            let accepts_clients = |node| TcpStream::connect(self.address(node)).is_ok();
+            if ready && (0..statuses.len()).all(accepts_clients) {
                 Ok(())
             } else {
-                let said = self.nodes.iter().map(|node| node.last_words(10));
-                Err((seen, said.collect::<Vec<_>>()))
+                let logs = self.nodes.iter().map(|process| process.log_tail(10));
+                Err((statuses, logs.collect::<Vec<_>>()))
             }
         });
     }
@@ -211,8 +213,8 @@ impl Nodes {
     /// Nobody does for 30 s.
     pub fn leader(&self) -> usize {
         wait_for("leader", || {
-            let leads = |node: &usize| self.status(*node)["leads"] == true;
-            (0..self.nodes.len()).find(leads).ok_or("nobody leads")
+            let is_leader = |node: &usize| self.status(*node)["leads"] == true;
+            (0..self.nodes.len()).find(is_leader).ok_or("nobody leads")
         })
     }
 
@@ -221,12 +223,15 @@ impl Nodes {
     /// # Panics
     ///
     /// Either answers anything else.
-    pub fn work(&self, from: usize, to: usize, body: &str) {
-        let tube = TubeName::parse(b"moving").expect("a good name");
-        let mut producer = Client::at_tube(self.address(from), &tube).expect("a client");
+    pub fn put_and_reserve(&self, from: usize, to: usize, body: &str) {
+        let tube = TubeName::parse(b"moving").expect("a valid tube name");
+        let mut producer = Client::for_tube(self.address(from), &tube).expect("a client");
         let job = producer.put(body, 0).expect("a put");
-        let mut worker = Client::at_tube(self.address(to), &tube).expect("a client");
-        let found = worker.reserve(5).expect("a reserve").map(|it| it.0);
-        assert_eq!(found, Some(job));
+        let mut worker = Client::for_tube(self.address(to), &tube).expect("a client");
+        let reserved = worker
+            .reserve(5)
+            .expect("a reserve")
+            .map(|reservation| reservation.0);
+        assert_eq!(reserved, Some(job));
     }
 }

@@ -22,7 +22,7 @@ pub struct Delivery {
 impl Delivery {
     /// A header, or nothing.
     pub fn header(&self, name: &str) -> &str {
-        let found = self.headers.iter().find(|(known, _)| known == name);
+        let found = self.headers.iter().find(|(key, _)| key == name);
         found.map_or("", |(_, value)| value)
     }
 }
@@ -31,9 +31,9 @@ impl Delivery {
 #[derive(Clone, Debug)]
 pub enum Reaction {
     /// It answers with this status, and perhaps a further header.
-    Answer(u16, &'static str),
+    Respond(u16, &'static str),
     /// It says nothing for so long, then closes.
-    Silence(Duration),
+    Hang(Duration),
     /// It closes at once.
     Close,
 }
@@ -42,7 +42,7 @@ pub enum Reaction {
 pub struct Receiver {
     /// Where it listens.
     pub address: SocketAddr,
-    seen: Arc<Mutex<Vec<Delivery>>>,
+    deliveries: Arc<Mutex<Vec<Delivery>>>,
 }
 
 impl Receiver {
@@ -54,15 +54,18 @@ impl Receiver {
     pub fn start(react: impl Fn(&Delivery) -> Reaction + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let address = listener.local_addr().expect("an address");
-        let seen: Arc<Mutex<Vec<Delivery>>> = Arc::default();
-        let (react, log) = (Arc::new(react), Arc::clone(&seen));
+        let deliveries: Arc<Mutex<Vec<Delivery>>> = Arc::default();
+        let (react, log) = (Arc::new(react), Arc::clone(&deliveries));
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let (react, log) = (Arc::clone(&react), Arc::clone(&log));
                 thread::spawn(move || serve(&stream, &*react, &log));
             }
         });
-        Self { address, seen }
+        Self {
+            address,
+            deliveries,
+        }
     }
 
     /// Where messages are to be sent.
@@ -75,8 +78,11 @@ impl Receiver {
     /// # Panics
     ///
     /// A connection's thread has.
-    pub fn seen(&self) -> Vec<Delivery> {
-        self.seen.lock().expect("nobody panicked").clone()
+    pub fn deliveries(&self) -> Vec<Delivery> {
+        self.deliveries
+            .lock()
+            .expect("the lock is not poisoned")
+            .clone()
     }
 }
 
@@ -86,11 +92,11 @@ fn serve(
     log: &Mutex<Vec<Delivery>>,
 ) -> Option<()> {
     let mut reader = BufReader::new(stream);
-    while let Some(mut delivery) = read(&mut reader).ok().flatten() {
+    while let Some(mut delivery) = read_request(&mut reader).ok().flatten() {
         delivery.port = stream.peer_addr().ok()?.port();
         log.lock().ok()?.push(delivery.clone());
         match react(&delivery) {
-            Reaction::Answer(status, header) => {
+            Reaction::Respond(status, header) => {
                 let text = "what the receiver says";
                 let length = text.len();
                 let head =
@@ -99,7 +105,7 @@ fn serve(
                     .write_all(format!("{head}{text}").as_bytes())
                     .ok()?;
             }
-            Reaction::Silence(time) => {
+            Reaction::Hang(time) => {
                 thread::sleep(time);
                 return None;
             }
@@ -109,7 +115,7 @@ fn serve(
     None
 }
 
-fn read(reader: &mut BufReader<&TcpStream>) -> io::Result<Option<Delivery>> {
+fn read_request(reader: &mut BufReader<&TcpStream>) -> io::Result<Option<Delivery>> {
     let mut delivery = Delivery::default();
     let mut line = String::new();
     if reader.read_line(&mut line)? == 0 {

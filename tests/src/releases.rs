@@ -36,7 +36,7 @@ impl Release {
     /// # Panics
     ///
     /// It cannot be built.
-    pub fn program(self) -> PathBuf {
+    pub fn binary(self) -> PathBuf {
         let built = Command::new("sh")
             .args(["scripts/old.sh", self.commit])
             .output()

@@ -27,9 +27,9 @@ impl Roles {
     /// # Panics
     ///
     /// They do not agree within 30 s; it shows what they said last.
-    pub fn of(cluster: &Cluster) -> Self {
+    pub fn discover(cluster: &Cluster) -> Self {
         let nodes = (0..cluster.nodes()).map(|node| (node, cluster.address(node)));
-        Self::among(&nodes.collect::<Vec<_>>())
+        Self::discover_among(&nodes.collect::<Vec<_>>())
     }
 
     /// As [`Self::of`], asking only these, because the others are dead or silent, or stand elsewhere.
@@ -37,27 +37,29 @@ impl Roles {
     /// # Panics
     ///
     /// As [`Self::of`].
-    pub fn among(nodes: &[(u16, SocketAddr)]) -> Self {
+    pub fn discover_among(nodes: &[(u16, SocketAddr)]) -> Self {
         wait_for("one leader", || {
-            let said: Vec<_> = nodes
+            let responses: Vec<_> = nodes
                 .iter()
                 .map(|(node, address)| (*node, stats(*address)))
                 .collect();
-            let leads = |stats: &BTreeMap<String, String>| {
+            let is_leader = |stats: &BTreeMap<String, String>| {
                 Some(stats.get("trellis-node")? == stats.get("trellis-leader")?)
             };
-            let known: Option<Vec<(u16, bool)>> = said
+            let roles: Option<Vec<(u16, bool)>> = responses
                 .iter()
-                .map(|(node, stats)| Some((*node, leads(stats.as_ref().ok()?)?)))
+                .map(|(node, stats)| Some((*node, is_leader(stats.as_ref().ok()?)?)))
                 .collect();
-            let Some(known) = known else { return Err(said) };
-            let (leaders, followers): (Vec<_>, Vec<_>) = known.into_iter().partition(|it| it.1);
+            let Some(roles) = roles else {
+                return Err(responses);
+            };
+            let (leaders, followers): (Vec<_>, Vec<_>) = roles.into_iter().partition(|role| role.1);
             match leaders[..] {
                 [(leader, _)] => Ok(Self {
                     leader,
-                    followers: followers.into_iter().map(|it| it.0).collect(),
+                    followers: followers.into_iter().map(|role| role.0).collect(),
                 }),
-                _ => Err(said),
+                _ => Err(responses),
             }
         })
     }
@@ -69,14 +71,14 @@ impl Roles {
 ///
 /// It can't be reached, or answers something else.
 pub fn stats(address: SocketAddr) -> io::Result<BTreeMap<String, String>> {
-    match Client::connect(address)?.ask(&Request::Stats)? {
-        Reply::Ok(yaml) => Ok(pairs(&String::from_utf8_lossy(&yaml))),
+    match Client::connect(address)?.request(&Request::Stats)? {
+        Reply::Ok(yaml) => Ok(parse_yaml_pairs(&String::from_utf8_lossy(&yaml))),
         other => Err(io::Error::other(format!("stats: {other:?}"))),
     }
 }
 
 /// The lines `key: value` of a YAML mapping, without quotes.
-pub(crate) fn pairs(yaml: &str) -> BTreeMap<String, String> {
+pub(crate) fn parse_yaml_pairs(yaml: &str) -> BTreeMap<String, String> {
     let pairs = yaml.lines().filter_map(|line| line.split_once(": "));
     pairs
         .map(|(key, value)| (key.to_owned(), value.trim_matches('"').to_owned()))
@@ -88,12 +90,15 @@ pub(crate) fn pairs(yaml: &str) -> BTreeMap<String, String> {
 /// # Panics
 ///
 /// It finds nothing within 30 s; it shows what it saw last.
-pub fn wait_for<T, E: Debug>(what: &str, mut look: impl FnMut() -> Result<T, E>) -> T {
-    let until = Instant::now() + Duration::from_secs(30);
+pub fn wait_for<T, E: Debug>(description: &str, mut poll: impl FnMut() -> Result<T, E>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(30);
     loop {
-        match look() {
+        match poll() {
             Ok(found) => return found,
-            Err(seen) => assert!(Instant::now() < until, "no {what}; last seen: {seen:#?}"),
+            Err(last_error) => assert!(
+                Instant::now() < deadline,
+                "no {description}; last seen: {last_error:#?}"
+            ),
         }
         thread::sleep(Duration::from_millis(20));
     }

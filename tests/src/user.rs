@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use serde_json::Value;
 use trellis_testkit::{
-    admin::{Answer, ask_as},
+    admin::{HttpResponse, http_request_with_headers},
     process::Cluster,
 };
 
@@ -22,9 +22,15 @@ impl User<'_> {
     /// # Panics
     ///
     /// If nothing does.
-    pub fn answer(self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    pub fn request_raw(
+        self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> HttpResponse {
         let path = format!("/v1{path}");
-        let asked = ask_as(
+        let result = http_request_with_headers(
             self.address,
             method,
             &path,
@@ -32,7 +38,7 @@ impl User<'_> {
             body,
             Duration::from_secs(90),
         );
-        asked.unwrap_or_else(|error| {
+        result.unwrap_or_else(|error| {
             panic!(
                 "{method} {path}: {error}\n{}",
                 self.cluster.map(Cluster::log).unwrap_or_default()
@@ -41,12 +47,12 @@ impl User<'_> {
     }
 
     /// Status and JSON.
-    pub fn ask(self, method: &str, path: &str, body: &Value) -> (u16, Value) {
-        self.ask_with(method, path, &[], body)
+    pub fn request(self, method: &str, path: &str, body: &Value) -> (u16, Value) {
+        self.request_with_headers(method, path, &[], body)
     }
 
     /// The same with more headers.
-    pub fn ask_with(
+    pub fn request_with_headers(
         self,
         method: &str,
         path: &str,
@@ -57,9 +63,9 @@ impl User<'_> {
             Value::Null => String::new(),
             body => body.to_string(),
         };
-        let answer = self.answer(method, path, headers, &text);
-        let json = serde_json::from_str(&answer.body).unwrap_or_default();
-        (answer.status, json)
+        let response = self.request_raw(method, path, headers, &text);
+        let json = serde_json::from_str(&response.body).unwrap_or_default();
+        (response.status, json)
     }
 
     /// What must succeed.
@@ -68,13 +74,13 @@ impl User<'_> {
     ///
     /// If it does not.
     #[track_caller]
-    pub fn does(self, method: &str, path: &str, body: Value) -> Value {
-        let (status, said) = self.ask(method, path, &body);
+    pub fn expect_ok(self, method: &str, path: &str, body: Value) -> Value {
+        let (status, response) = self.request(method, path, &body);
         assert!(
             (200..300).contains(&status),
-            "{method} {path} {body}: {status} {said}"
+            "{method} {path} {body}: {status} {response}"
         );
-        said
+        response
     }
 
     /// The code of what must fail.
@@ -83,11 +89,11 @@ impl User<'_> {
     ///
     /// If it does not.
     #[track_caller]
-    pub fn fails(self, method: &str, path: &str, body: Value) -> (u16, String) {
-        let (status, said) = self.ask(method, path, &body);
-        assert!(status >= 400, "{method} {path} {body}: {status} {said}");
-        assert_eq!(said["status"], status, "{said}");
-        (status, text(&said["code"]))
+    pub fn expect_error(self, method: &str, path: &str, body: Value) -> (u16, String) {
+        let (status, response) = self.request(method, path, &body);
+        assert!(status >= 400, "{method} {path} {body}: {status} {response}");
+        assert_eq!(response["status"], status, "{response}");
+        (status, text(&response["code"]))
     }
 }
 

@@ -12,9 +12,9 @@ use fuser::Errno;
 use serde_json::{Value, json};
 
 use crate::{
-    disk::{Keep, KeepNames, NameRule},
+    disk::{EntrySyncMode, KeepData, KeepEntries},
     fault::Rule,
-    layer::Layer,
+    faulty_fs::FaultyFs,
 };
 
 /// What can be ordered.
@@ -42,39 +42,39 @@ pub const HELP: [&str; 14] = [
 /// A thread cannot be started.
 pub fn serve(
     listener: UnixListener,
-    layer: Arc<Layer>,
-    end: impl Fn() + Send + Sync + 'static,
+    fs: Arc<FaultyFs>,
+    on_end: impl Fn() + Send + Sync + 'static,
 ) -> std::io::Result<()> {
-    let end = Arc::new(end);
+    let on_end = Arc::new(on_end);
     thread::Builder::new()
         .name("disk-orders".to_owned())
         .spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (layer, end) = (layer.clone(), end.clone());
-                let hear = move || hear(stream, &layer, &*end);
+                let (fs, on_end) = (fs.clone(), on_end.clone());
+                let serve_client = move || serve_connection(stream, &fs, &*on_end);
                 // Who cannot be heard sees the connection closed.
-                let _ = thread::Builder::new().spawn(hear);
+                let _ = thread::Builder::new().spawn(serve_client);
             }
         })?;
     Ok(())
 }
 
-fn hear(stream: UnixStream, layer: &Layer, end: &dyn Fn()) {
+fn serve_connection(stream: UnixStream, fs: &FaultyFs, on_end: &dyn Fn()) {
     let Ok(mut out) = stream.try_clone() else {
         return;
     };
     for line in BufReader::new(stream).lines() {
         let Ok(line) = line else { return };
-        let ends = line.trim() == "end";
-        let answer = match obey(layer, line.trim()) {
-            Ok(answer) => answer,
+        let is_end = line.trim() == "end";
+        let response = match execute(fs, line.trim()) {
+            Ok(response) => response,
             Err(error) => json!({ "error": error }),
         };
-        if writeln!(out, "{answer}").is_err() {
+        if writeln!(out, "{response}").is_err() {
             return;
         }
-        if ends {
-            end();
+        if is_end {
+            on_end();
         }
     }
 }
@@ -84,10 +84,10 @@ fn hear(stream: UnixStream, layer: &Layer, end: &dyn Fn()) {
 /// # Errors
 ///
 /// What is wrong with it, in words.
-pub fn obey(layer: &Layer, line: &str) -> Result<Value, String> {
-    let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
-    let mut words = rest.split_whitespace();
-    let refused = |errno: Errno| {
+pub fn execute(fs: &FaultyFs, line: &str) -> Result<Value, String> {
+    let (verb, arguments) = line.split_once(' ').unwrap_or((line, ""));
+    let mut words = arguments.split_whitespace();
+    let describe_error = |errno: Errno| {
         format!(
             "{line}: {}",
             std::io::Error::from_raw_os_error(errno.code())
@@ -95,74 +95,77 @@ pub fn obey(layer: &Layer, line: &str) -> Result<Value, String> {
     };
     match verb {
         "on" => {
-            let rule: Rule = rest.parse()?;
-            Ok(json!({ "rule": layer.rules.lock().add(rule) }))
+            let rule: Rule = arguments.parse()?;
+            Ok(json!({ "rule": fs.rules.lock().add(rule) }))
         }
         "off" => {
-            let number = match rest {
+            let number = match arguments {
                 "all" => None,
-                number => Some(parse(number)?),
+                number => Some(parse_number(number)?),
             };
-            Ok(json!({ "ended": layer.rules.lock().end(number) }))
+            Ok(json!({ "ended": fs.rules.lock().remove(number) }))
         }
         "cut" => {
-            let (mut keep, mut names, mut seed) = (Keep::Nothing, KeepNames::Nothing, 1);
+            let (mut keep_data, mut entries, mut seed) =
+                (KeepData::Nothing, KeepEntries::Nothing, 1);
             for word in words {
                 match word.split_once('=') {
-                    Some(("keep", "nothing")) => keep = Keep::Nothing,
-                    Some(("keep", "prefix")) => keep = Keep::Prefix,
-                    Some(("keep", "pages")) => keep = Keep::Pages,
-                    Some(("names", "nothing")) => names = KeepNames::Nothing,
-                    Some(("names", "prefix")) => names = KeepNames::Prefix,
-                    Some(("seed", number)) => seed = parse(number)?,
+                    Some(("keep", "nothing")) => keep_data = KeepData::Nothing,
+                    Some(("keep", "prefix")) => keep_data = KeepData::Prefix,
+                    Some(("keep", "pages")) => keep_data = KeepData::Pages,
+                    Some(("names", "nothing")) => entries = KeepEntries::Nothing,
+                    Some(("names", "prefix")) => entries = KeepEntries::Prefix,
+                    Some(("seed", number)) => seed = parse_number(number)?,
                     _ => return Err(format!("{word:?}; see help")),
                 }
             }
-            let mut disk = layer.disk.lock();
-            let lost = disk.cut(keep, names, seed).map_err(refused)?;
-            layer.cuts.fetch_add(1, Ordering::SeqCst);
+            let mut disk = fs.disk.lock();
+            let lost = disk
+                .power_cut(keep_data, entries, seed)
+                .map_err(describe_error)?;
+            fs.power_cuts.fetch_add(1, Ordering::SeqCst);
             Ok(json!({ "lost": lost }))
         }
         "names" => {
-            let rule = match rest {
-                "strict" => NameRule::Strict,
-                "journal" => NameRule::Journal,
+            let rule = match arguments {
+                "strict" => EntrySyncMode::Strict,
+                "journal" => EntrySyncMode::Journal,
                 other => return Err(format!("{other:?}; allowed are strict and journal")),
             };
-            layer.disk.lock().set_rule(rule);
-            Ok(json!({ "names": rest }))
+            fs.disk.lock().set_entry_sync_mode(rule);
+            Ok(json!({ "names": arguments }))
         }
         "room" => {
-            let room = match rest {
+            let capacity = match arguments {
                 "all" => None,
-                bytes => Some(parse(bytes)?),
+                bytes => Some(parse_number(bytes)?),
             };
-            let mut disk = layer.disk.lock();
-            disk.set_room(room);
-            Ok(json!({ "room": room, "used": disk.used() }))
+            let mut disk = fs.disk.lock();
+            disk.set_capacity(capacity);
+            Ok(json!({ "room": capacity, "used": disk.used() }))
         }
         "flip" => {
             let path = words.next().unwrap_or_default();
-            let offset = parse(words.next().unwrap_or_default())?;
-            let bit = parse(words.next().unwrap_or_default())?;
-            let mut disk = layer.disk.lock();
-            let number = disk.find(path).map_err(refused)?;
-            Ok(json!({ "flipped": disk.flip(number, offset, bit).map_err(refused)? }))
+            let offset = parse_number(words.next().unwrap_or_default())?;
+            let bit = parse_number(words.next().unwrap_or_default())?;
+            let mut disk = fs.disk.lock();
+            let number = disk.resolve(path).map_err(describe_error)?;
+            Ok(json!({ "flipped": disk.flip_bit(number, offset, bit).map_err(describe_error)? }))
         }
         "sync" => {
-            layer.disk.lock().sync_all().map_err(refused)?;
+            fs.disk.lock().sync_all().map_err(describe_error)?;
             Ok(json!({ "synced": true }))
         }
         "counters" => {
-            let disk = layer.disk.lock();
-            let (bytes, names) = disk.unsynced();
+            let disk = fs.disk.lock();
+            let (bytes, entries) = disk.unsynced();
             Ok(json!({
-                "done": layer.counts.now(),
-                "cuts": layer.cuts.load(Ordering::SeqCst),
+                "done": fs.counters.stats(),
+                "cuts": fs.power_cuts.load(Ordering::SeqCst),
                 "unsynced_bytes": bytes,
-                "unsynced_names": names,
+                "unsynced_names": entries,
                 "used": disk.used(),
-                "rules": layer.rules.lock().hits(),
+                "rules": fs.rules.lock().hits(),
             }))
         }
         "end" => Ok(json!({ "ends": true })),
@@ -171,6 +174,6 @@ pub fn obey(layer: &Layer, line: &str) -> Result<Value, String> {
     }
 }
 
-fn parse<T: FromStr>(text: &str) -> Result<T, String> {
+fn parse_number<T: FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("{text:?} is no number"))
 }

@@ -53,38 +53,38 @@ pub struct Rule {
     /// `*` stands for any run of characters.
     path: String,
     /// So many that match are left alone first.
-    after: u64,
+    skip_count: u64,
     /// And so many are not, if it ends at all.
-    times: Option<u64>,
+    hits_max: Option<u64>,
     /// Out of a thousand.
-    chance: u32,
+    permille: u32,
     random: StdRng,
-    matched: u64,
+    match_count: u64,
     hits: u64,
 }
 
 /// What the rules say of one operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Fate {
+pub struct Effects {
     /// It fails.
-    pub fails: Option<Errno>,
+    pub error: Option<Errno>,
     /// It waits; for as long as this rule is there.
-    pub waits: Option<(Duration, u64)>,
+    pub delay: Option<(Duration, u64)>,
     /// Its own time counts so many times.
-    pub slow: Option<u32>,
+    pub slow_factor: Option<u32>,
     /// [`Effect::Lie`].
-    pub lies: bool,
+    pub ignore_sync: bool,
     /// [`Effect::Lose`].
-    pub loses: bool,
+    pub lose_write: bool,
     /// [`Effect::Misdirect`].
-    pub misdirects: bool,
+    pub misdirect_write: bool,
     /// [`Effect::Short`].
-    pub short: bool,
+    pub short_write: bool,
 }
 
 /// How often a rule did something.
 #[derive(Clone, Debug, Serialize)]
-pub struct Hits {
+pub struct RuleHits {
     /// Its number.
     pub rule: u64,
     /// In words.
@@ -97,27 +97,27 @@ pub struct Hits {
 #[derive(Debug, Default)]
 pub struct Rules {
     rules: Vec<(u64, Rule)>,
-    newest: u64,
+    last_number: u64,
 }
 
 impl Rules {
     /// Puts a rule in force and returns its number.
     pub fn add(&mut self, rule: Rule) -> u64 {
-        self.newest += 1;
-        self.rules.push((self.newest, rule));
-        self.newest
+        self.last_number += 1;
+        self.rules.push((self.last_number, rule));
+        self.last_number
     }
 
     /// Ends a rule, or all; how many that were.
-    pub fn end(&mut self, number: Option<u64>) -> usize {
-        let before = self.rules.len();
+    pub fn remove(&mut self, number: Option<u64>) -> usize {
+        let count_before = self.rules.len();
         self.rules
             .retain(|(rule, _)| number.is_some_and(|number| number != *rule));
-        before - self.rules.len()
+        count_before - self.rules.len()
     }
 
     /// Whether a rule is in force.
-    pub fn has(&self, number: u64) -> bool {
+    pub fn contains(&self, number: u64) -> bool {
         self.rules.iter().any(|(rule, _)| *rule == number)
     }
 
@@ -127,28 +127,28 @@ impl Rules {
     }
 
     /// What becomes of an operation. Of several rules that concern it all count.
-    pub fn fate(&mut self, operation: Operation, path: &str) -> Fate {
-        let mut fate = Fate::default();
+    pub fn evaluate(&mut self, operation: Operation, path: &str) -> Effects {
+        let mut effects = Effects::default();
         for (number, rule) in &mut self.rules {
-            if !rule.strikes(operation, path) {
+            if !rule.triggers(operation, path) {
                 continue;
             }
             match rule.effect {
-                Effect::Fail(errno) => fate.fails = Some(errno),
-                Effect::Delay(time) => fate.waits = Some((time, *number)),
-                Effect::Slow(factor) => fate.slow = Some(factor),
-                Effect::Lie => fate.lies = true,
-                Effect::Lose => fate.loses = true,
-                Effect::Misdirect => fate.misdirects = true,
-                Effect::Short => fate.short = true,
+                Effect::Fail(errno) => effects.error = Some(errno),
+                Effect::Delay(duration) => effects.delay = Some((duration, *number)),
+                Effect::Slow(factor) => effects.slow_factor = Some(factor),
+                Effect::Lie => effects.ignore_sync = true,
+                Effect::Lose => effects.lose_write = true,
+                Effect::Misdirect => effects.misdirect_write = true,
+                Effect::Short => effects.short_write = true,
             }
         }
-        fate
+        effects
     }
 
     /// How often each did something.
-    pub fn hits(&self) -> Vec<Hits> {
-        let hits = self.rules.iter().map(|(number, rule)| Hits {
+    pub fn hits(&self) -> Vec<RuleHits> {
+        let hits = self.rules.iter().map(|(number, rule)| RuleHits {
             rule: *number,
             what: rule.to_string(),
             hits: rule.hits,
@@ -158,16 +158,18 @@ impl Rules {
 }
 
 impl Rule {
-    fn strikes(&mut self, operation: Operation, path: &str) -> bool {
-        if self.operation.is_some_and(|it| it != operation) || !matches(&self.path, path) {
+    fn triggers(&mut self, operation: Operation, path: &str) -> bool {
+        if self.operation.is_some_and(|expected| expected != operation)
+            || !glob_matches(&self.path, path)
+        {
             return false;
         }
-        if self.times.is_some_and(|times| self.hits >= times) {
+        if self.hits_max.is_some_and(|hits_max| self.hits >= hits_max) {
             return false;
         }
-        self.matched += 1;
-        if self.matched <= self.after
-            || (self.chance < 1_000 && self.random.random_range(0..1_000) >= self.chance)
+        self.match_count += 1;
+        if self.match_count <= self.skip_count
+            || (self.permille < 1_000 && self.random.random_range(0..1_000) >= self.permille)
         {
             return false;
         }
@@ -185,8 +187,8 @@ impl fmt::Display for Rule {
             }
         }
         match self.effect {
-            Effect::Fail(errno) => write!(f, " fail {}", name_of(errno))?,
-            Effect::Delay(time) => write!(f, " delay {}", time.as_millis())?,
+            Effect::Fail(errno) => write!(f, " fail {}", errno_name(errno))?,
+            Effect::Delay(duration) => write!(f, " delay {}", duration.as_millis())?,
             Effect::Slow(factor) => write!(f, " slow {factor}")?,
             Effect::Lie => write!(f, " lie")?,
             Effect::Lose => write!(f, " lose")?,
@@ -198,16 +200,18 @@ impl fmt::Display for Rule {
 }
 
 /// Errors that a disk has.
-const ERRORS: [(&str, Errno); 4] = [
+const ERRNO_NAMES: [(&str, Errno); 4] = [
     ("EIO", Errno::EIO),
     ("ENOSPC", Errno::ENOSPC),
     ("EROFS", Errno::EROFS),
     ("EDQUOT", Errno::EDQUOT),
 ];
 
-fn name_of(errno: Errno) -> String {
-    let known = ERRORS.iter().find(|(_, it)| *it == errno);
-    known.map_or_else(|| errno.code().to_string(), |(name, _)| (*name).to_owned())
+fn errno_name(errno: Errno) -> String {
+    let entry = ERRNO_NAMES
+        .iter()
+        .find(|(_, candidate)| *candidate == errno);
+    entry.map_or_else(|| errno.code().to_string(), |(name, _)| (*name).to_owned())
 }
 
 impl FromStr for Rule {
@@ -228,33 +232,33 @@ impl FromStr for Rule {
                 ));
             }
         };
-        let effect = effect(&mut words)?;
-        let only = match effect {
+        let effect = parse_effect(&mut words)?;
+        let required_operation = match effect {
             Effect::Lie => Some(Operation::Sync),
             Effect::Lose | Effect::Misdirect | Effect::Short => Some(Operation::Write),
             _ => None,
         };
-        if only.is_some() && operation != only {
+        if required_operation.is_some() && operation != required_operation {
             return Err(format!("{effect:?} is nothing that {operation:?} can do"));
         }
         let mut rule = Self {
             operation,
             effect,
             path: "*".to_owned(),
-            after: 0,
-            times: None,
-            chance: 1_000,
+            skip_count: 0,
+            hits_max: None,
+            permille: 1_000,
             random: StdRng::seed_from_u64(1),
-            matched: 0,
+            match_count: 0,
             hits: 0,
         };
         for word in words {
             match word.split_once('=') {
                 Some(("path", pattern)) => rule.path = pattern.to_owned(),
-                Some(("after", n)) => rule.after = number(n)?,
-                Some(("times", n)) => rule.times = Some(number(n)?),
-                Some(("chance", n)) => rule.chance = number(n)?,
-                Some(("seed", n)) => rule.random = StdRng::seed_from_u64(number(n)?),
+                Some(("after", n)) => rule.skip_count = parse_number(n)?,
+                Some(("times", n)) => rule.hits_max = Some(parse_number(n)?),
+                Some(("chance", n)) => rule.permille = parse_number(n)?,
+                Some(("seed", n)) => rule.random = StdRng::seed_from_u64(parse_number(n)?),
                 _ => {
                     return Err(format!(
                         "{word:?}; allowed are path=, after=, times=, chance=, seed="
@@ -266,22 +270,22 @@ impl FromStr for Rule {
     }
 }
 
-fn effect<'a>(words: &mut impl Iterator<Item = &'a str>) -> Result<Effect, String> {
+fn parse_effect<'a>(words: &mut impl Iterator<Item = &'a str>) -> Result<Effect, String> {
     let name = words.next().unwrap_or_default();
     let mut argument = || words.next().unwrap_or_default();
-    let wait = |time: Duration| Effect::Delay(time.min(WAIT_MAX));
+    let capped_delay = |duration: Duration| Effect::Delay(duration.min(WAIT_MAX));
     Ok(match name {
         "fail" => {
-            let wanted = argument();
-            let known = ERRORS.iter().find(|(name, _)| *name == wanted);
-            let (_, errno) = known.ok_or_else(|| {
-                format!("error {wanted:?}; allowed are EIO, ENOSPC, EROFS, EDQUOT")
+            let error_name = argument();
+            let entry = ERRNO_NAMES.iter().find(|(name, _)| *name == error_name);
+            let (_, errno) = entry.ok_or_else(|| {
+                format!("error {error_name:?}; allowed are EIO, ENOSPC, EROFS, EDQUOT")
             })?;
             Effect::Fail(*errno)
         }
-        "delay" => wait(Duration::from_millis(number(argument())?)),
-        "hang" => wait(Duration::from_secs(number(argument())?)),
-        "slow" => Effect::Slow(number(argument())?),
+        "delay" => capped_delay(Duration::from_millis(parse_number(argument())?)),
+        "hang" => capped_delay(Duration::from_secs(parse_number(argument())?)),
+        "slow" => Effect::Slow(parse_number(argument())?),
         "lie" => Effect::Lie,
         "lose" => Effect::Lose,
         "misdirect" => Effect::Misdirect,
@@ -294,39 +298,40 @@ fn effect<'a>(words: &mut impl Iterator<Item = &'a str>) -> Result<Effect, Strin
     })
 }
 
-fn number<T: FromStr>(text: &str) -> Result<T, String> {
+fn parse_number<T: FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("{text:?} is no number"))
 }
 
 /// `*` stands for any run of characters, anything else for itself.
-fn matches(pattern: &str, text: &str) -> bool {
+fn glob_matches(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
-        Some((before, rest)) => text
-            .strip_prefix(before)
-            .is_some_and(|left| (0..=left.len()).any(|at| ends_so(rest, left, at))),
+        Some((prefix, rest)) => text.strip_prefix(prefix).is_some_and(|remainder| {
+            (0..=remainder.len()).any(|offset| suffix_matches(rest, remainder, offset))
+        }),
     }
 }
 
-fn ends_so(pattern: &str, text: &str, at: usize) -> bool {
-    text.get(at..).is_some_and(|rest| matches(pattern, rest))
+fn suffix_matches(pattern: &str, text: &str, offset: usize) -> bool {
+    text.get(offset..)
+        .is_some_and(|rest| glob_matches(pattern, rest))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn rules(words: &[&str]) -> Rules {
+    fn parse_rules(words: &[&str]) -> Rules {
         let mut rules = Rules::default();
         for words in words {
-            rules.add(words.parse().expect("a rule"));
+            rules.add(words.parse().expect("the rule is valid"));
         }
         rules
     }
 
     #[test]
-    fn a_star_stands_for_anything() {
-        for (pattern, text, wanted) in [
+    fn a_star_matches_any_characters() {
+        for (pattern, text, expected) in [
             ("*", "log/1.log", true),
             ("log/*", "log/1.log", true),
             ("log/*", "state/log/1", false),
@@ -335,46 +340,58 @@ mod tests {
             ("FORMAT", "FORMAT", true),
             ("FORMAT", "FORMAT.new", false),
         ] {
-            assert_eq!(matches(pattern, text), wanted, "{pattern} {text}");
+            assert_eq!(glob_matches(pattern, text), expected, "{pattern} {text}");
         }
     }
 
     #[test]
-    fn an_error_once_is_an_error_once() {
-        let mut rules = rules(&["sync fail EIO path=log/* after=1 times=1"]);
-        let mut fails = |operation, path| rules.fate(operation, path).fails.is_some();
-        assert!(!fails(Operation::Write, "log/1.log"), "no sync");
-        assert!(!fails(Operation::Sync, "state/1.sst"), "elsewhere");
-        assert!(!fails(Operation::Sync, "log/1.log"), "left alone first");
+    fn after_and_times_select_a_single_operation() {
+        let mut rules = parse_rules(&["sync fail EIO path=log/* after=1 times=1"]);
+        let mut fails = |operation, path| rules.evaluate(operation, path).error.is_some();
+        assert!(
+            !fails(Operation::Write, "log/1.log"),
+            "a write is not a sync"
+        );
+        assert!(
+            !fails(Operation::Sync, "state/1.sst"),
+            "the path does not match"
+        );
+        assert!(
+            !fails(Operation::Sync, "log/1.log"),
+            "the first match is skipped"
+        );
         assert!(fails(Operation::Sync, "log/1.log"));
-        assert!(!fails(Operation::Sync, "log/1.log"), "it was once");
+        assert!(
+            !fails(Operation::Sync, "log/1.log"),
+            "the rule triggers only once"
+        );
         assert_eq!(rules.hits()[0].hits, 1);
     }
 
     #[test]
-    fn the_same_seed_strikes_the_same_operations() {
-        let struck = |seed: u64| {
-            let mut rules = rules(&[&format!("sync lie chance=300 seed={seed}")]);
-            let fates = (0..200).map(|_| rules.fate(Operation::Sync, "x").lies);
-            fates.collect::<Vec<_>>()
+    fn the_same_seed_affects_the_same_operations() {
+        let ignored_syncs = |seed: u64| {
+            let mut rules = parse_rules(&[&format!("sync lie chance=300 seed={seed}")]);
+            let results = (0..200).map(|_| rules.evaluate(Operation::Sync, "x").ignore_sync);
+            results.collect::<Vec<_>>()
         };
-        assert_eq!(struck(7), struck(7));
-        assert_ne!(struck(7), struck(8));
-        let count = struck(7).iter().filter(|lies| **lies).count();
+        assert_eq!(ignored_syncs(7), ignored_syncs(7));
+        assert_ne!(ignored_syncs(7), ignored_syncs(8));
+        let count = ignored_syncs(7).iter().filter(|ignored| **ignored).count();
         assert!((20..120).contains(&count), "{count} of 200 at 300 ‰");
     }
 
     #[test]
-    fn what_makes_no_sense_is_named() {
-        for (words, named) in [
+    fn a_parse_error_names_the_invalid_word() {
+        for (spec, expected) in [
             ("fsync fail EIO", "operation \"fsync\""),
             ("sync fail EPERM", "error \"EPERM\""),
             ("sync lose", "Lose"),
             ("write delay soon", "\"soon\" is no number"),
             ("write lose where=x", "\"where=x\""),
         ] {
-            let error = words.parse::<Rule>().expect_err(words);
-            assert!(error.contains(named), "{error}");
+            let error = spec.parse::<Rule>().expect_err(spec);
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

@@ -18,9 +18,9 @@
 pub mod control;
 pub mod disk;
 pub mod fault;
-pub mod layer;
-pub mod mounted;
-mod plug;
-pub mod story;
+pub mod faulty_fs;
+pub mod fuse;
+mod mount;
+pub mod scenario;
 
-pub use plug::Plug;
+pub use mount::Mount;

@@ -15,22 +15,22 @@ use parking_lot::Mutex;
 use rustix::mount::{UnmountFlags, unmount};
 use trellis_chaos_disk::{
     control,
-    disk::{Disk, NameRule},
+    disk::{Disk, EntrySyncMode},
     fault::Rules,
-    layer::{Counts, Layer},
-    mounted::Mounted,
-    story,
+    faulty_fs::{FaultyFs, IoCounters},
+    fuse::FuseAdapter,
+    scenario,
 };
 
 #[derive(Parser)]
 #[command(version, about)]
 struct Args {
     #[command(subcommand)]
-    what: What,
+    what: CliCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum CliCommand {
     /// Mount an empty disk; it ends with its standard input.
     Mount {
         /// An empty folder.
@@ -46,27 +46,32 @@ enum What {
         sync_beneath: bool,
     },
     /// Tell stories of a cluster of three on such disks; each ends with one line of JSON.
-    Story(story::Args),
+    Story(scenario::Args),
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let holds = match Args::parse().what {
-        What::Mount {
+    let passed = match Args::parse().what {
+        CliCommand::Mount {
             at,
             objects,
             socket,
             sync_beneath,
         } => mount(at, objects, socket, sync_beneath).map(|()| true)?,
-        What::Story(args) => story::run(&args)?,
+        CliCommand::Story(args) => scenario::run(&args)?,
     };
-    Ok(if holds {
+    Ok(if passed {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     })
 }
 
-fn mount(at: PathBuf, objects: PathBuf, socket: PathBuf, sync_beneath: bool) -> anyhow::Result<()> {
+fn mount(
+    mount_point: PathBuf,
+    backing_dir: PathBuf,
+    socket: PathBuf,
+    sync_backing_files: bool,
+) -> anyhow::Result<()> {
     // Each file has its object open.
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let raised = rustix::process::Rlimit {
@@ -75,12 +80,12 @@ fn mount(at: PathBuf, objects: PathBuf, socket: PathBuf, sync_beneath: bool) -> 
     };
     rustix::process::setrlimit(rustix::process::Resource::Nofile, raised)?;
 
-    let layer = Arc::new(Layer {
-        disk: Mutex::new(Disk::new(&objects, NameRule::Journal)?),
+    let fs = Arc::new(FaultyFs {
+        disk: Mutex::new(Disk::new(&backing_dir, EntrySyncMode::Journal)?),
         rules: Mutex::new(Rules::default()),
-        counts: Counts::default(),
-        syncs_beneath: sync_beneath,
-        cuts: AtomicU64::new(0),
+        counters: IoCounters::default(),
+        sync_backing_files,
+        power_cuts: AtomicU64::new(0),
     });
     let listener = UnixListener::bind(&socket)
         .with_context(|| format!("can't take orders at {}", socket.display()))?;
@@ -95,24 +100,24 @@ fn mount(at: PathBuf, objects: PathBuf, socket: PathBuf, sync_beneath: bool) -> 
     config.acl = SessionACL::All;
     // A read must not wait for a sync.
     config.n_threads = Some(4);
-    let session = fuser::spawn_mount(Mounted(layer.clone()), &at, &config)
-        .with_context(|| format!("can't mount at {}", at.display()))?;
-    let leave = {
-        let at = at.clone();
+    let session = fuser::spawn_mount(FuseAdapter(fs.clone()), &mount_point, &config)
+        .with_context(|| format!("can't mount at {}", mount_point.display()))?;
+    let unmount_and_exit = {
+        let mount_point = mount_point.clone();
         move || {
             // Somebody may still have something open in there.
-            let _ = unmount(&at, UnmountFlags::DETACH);
+            let _ = unmount(&mount_point, UnmountFlags::DETACH);
             std::process::exit(0);
         }
     };
-    control::serve(listener, layer, leave.clone())?;
+    control::serve(listener, fs, unmount_and_exit.clone())?;
     println!("mounted");
     std::io::stdout().flush()?;
 
     // Until whoever started it closes the pipe or dies.
-    let mut nothing = [0; 64];
-    while matches!(std::io::stdin().read(&mut nothing), Ok(count) if count > 0) {}
+    let mut discarded = [0; 64];
+    while matches!(std::io::stdin().read(&mut discarded), Ok(count) if count > 0) {}
     drop(session.notifier());
-    leave();
+    unmount_and_exit();
     Ok(())
 }

@@ -3,124 +3,135 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use rand::{RngExt, rngs::StdRng};
 use trellis_checker::history::NodeEvent;
-use trellis_testkit::admin::ask;
+use trellis_testkit::admin::http_request;
 
-use super::{Broken, Nemesis};
-use crate::arena::{Arena, name, wait};
+use super::{InjectedFault, Nemesis};
+use crate::cluster::{Cluster, node_name, wait_until};
 
 /// How long a rule may wait for somebody to run into it.
-const STRUCK_MAX: Duration = Duration::from_secs(20);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The node says that its disk failed by this exit code.
-const DISK_FAILED: i32 = 74;
+const EXIT_DISK_FAILED: i32 = 74;
 
 /// One fsync of the log fails, and the next would succeed: the node must not try.
 #[derive(Debug, Default)]
-pub(super) struct SyncFails {
+pub(super) struct SyncFailure {
     node: Option<usize>,
 }
 
-impl Nemesis for SyncFails {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = arena.leader_or_any(random)?;
+impl Nemesis for SyncFailure {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = cluster.leader_or_any(random)?;
         self.node = Some(node);
-        arena
+        cluster
             .disk(node)?
-            .tell("on sync fail EIO path=*log/* times=1")?;
-        arena.node(node).wait_for_end(STRUCK_MAX)?;
-        arena.note(node, NodeEvent::Killed);
-        let code = arena.node(node).exit_code();
-        let strikes = arena.disk(node)?.strikes()?;
-        if code != Some(DISK_FAILED) || strikes != 1 {
-            bail!("{} ended with {code:?} after {strikes} strikes", name(node));
+            .send("on sync fail EIO path=*log/* times=1")?;
+        cluster.node(node).wait_for_exit(EFFECT_TIMEOUT)?;
+        cluster.record_event(node, NodeEvent::Killed);
+        let code = cluster.node(node).exit_code();
+        let hits = cluster.disk(node)?.rule_hits()?;
+        if code != Some(EXIT_DISK_FAILED) || hits != 1 {
+            bail!(
+                "{} ended with {code:?} after {hits} strikes",
+                node_name(node)
+            );
         }
-        let seen = format!("{} ended with exit code {DISK_FAILED}", name(node));
-        Ok(Broken::new([node], seen))
+        let observation = format!(
+            "{} ended with exit code {EXIT_DISK_FAILED}",
+            node_name(node)
+        );
+        Ok(InjectedFault::new([node], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
-        arena.disk(node)?.tell("off all")?;
-        arena.start(node)
+        cluster.disk(node)?.send("off all")?;
+        cluster.start(node)
     }
 }
 
 /// Every fsync of the leader's log hangs.
 #[derive(Debug, Default)]
-pub(super) struct SyncHangs {
+pub(super) struct SyncHang {
     node: Option<usize>,
 }
 
-impl Nemesis for SyncHangs {
-    fn begin(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<Broken> {
-        let leader = arena.leader()?;
+impl Nemesis for SyncHang {
+    fn inject(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
+        let leader = cluster.wait_for_leader()?;
         self.node = Some(leader);
-        arena.disk(leader)?.tell("on sync hang 60 path=*log/*")?;
-        let next = arena.another_leads(leader)?;
-        let seen = format!(
+        cluster.disk(leader)?.send("on sync hang 60 path=*log/*")?;
+        let next = cluster.wait_for_new_leader(leader)?;
+        let observation = format!(
             "{} syncs hang in {}; {} leads",
-            arena.disk(leader)?.strikes()?,
-            name(leader),
-            name(next)
+            cluster.disk(leader)?.rule_hits()?,
+            node_name(leader),
+            node_name(next)
         );
-        Ok(Broken::new([leader], seen))
+        Ok(InjectedFault::new([leader], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
         // The node gives up by itself 10 s after a sync began to hang. Its process can't go before
         // the kernel has its answer, but nobody hears of it any more.
-        wait(Duration::from_secs(30), "it gives up by itself", || {
-            let admin = arena.node(node).launch.admin;
+        wait_until(Duration::from_secs(30), "it gives up by itself", || {
+            let admin = cluster.node(node).launch.admin;
             // The kernel still accepts connections for it.
-            match ask(admin, "GET", "/livez", "", Duration::from_secs(2)) {
-                Ok(_) => bail!("{} still answers", name(node)),
+            match http_request(admin, "GET", "/livez", "", Duration::from_secs(2)) {
+                Ok(_) => bail!("{} still answers", node_name(node)),
                 Err(_) => Ok(()),
             }
         })?;
-        arena.disk(node)?.tell("off all")?;
-        arena.node(node).wait_for_end(STRUCK_MAX)?;
-        arena.note(node, NodeEvent::Killed);
-        let code = arena.node(node).exit_code();
-        if code != Some(DISK_FAILED) {
-            bail!("{} ended with {code:?}, not {DISK_FAILED}", name(node));
+        cluster.disk(node)?.send("off all")?;
+        cluster.node(node).wait_for_exit(EFFECT_TIMEOUT)?;
+        cluster.record_event(node, NodeEvent::Killed);
+        let code = cluster.node(node).exit_code();
+        if code != Some(EXIT_DISK_FAILED) {
+            bail!(
+                "{} ended with {code:?}, not {EXIT_DISK_FAILED}",
+                node_name(node)
+            );
         }
-        arena.start(node)
+        cluster.start(node)
     }
 }
 
 /// A follower's disk takes a hundred times its time.
 #[derive(Debug, Default)]
-pub(super) struct Slow {
+pub(super) struct SlowDisk {
     node: Option<usize>,
 }
 
-impl Nemesis for Slow {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = arena.follower(random)?;
+impl Nemesis for SlowDisk {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = cluster.random_follower(random)?;
         self.node = Some(node);
-        let disk = arena.disk(node)?;
-        disk.tell("on any slow 100")?;
-        let strikes = wait(STRUCK_MAX, "the disk is used", || match disk.strikes()? {
-            0 => bail!("nobody uses it"),
-            strikes => Ok(strikes),
+        let disk = cluster.disk(node)?;
+        disk.send("on any slow 100")?;
+        let hits = wait_until(EFFECT_TIMEOUT, "the disk is used", || {
+            match disk.rule_hits()? {
+                0 => bail!("nobody uses it"),
+                hits => Ok(hits),
+            }
         })?;
-        let seen = format!("{}: {strikes} slow operations so far", name(node));
-        Ok(Broken::new([node], seen))
+        let observation = format!("{}: {hits} slow operations so far", node_name(node));
+        Ok(InjectedFault::new([node], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         if let Some(node) = self.node.take() {
-            arena.disk(node)?.tell("off all")?;
+            cluster.disk(node)?.send("off all")?;
         }
         Ok(())
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(8)
     }
 }
@@ -133,7 +144,7 @@ pub(super) struct PowerCut {
 }
 
 impl PowerCut {
-    pub(super) fn of(count: usize) -> Self {
+    pub(super) fn new(count: usize) -> Self {
         Self {
             count,
             victims: Vec::new(),
@@ -142,35 +153,39 @@ impl PowerCut {
 }
 
 impl Nemesis for PowerCut {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let mut victims = arena.living();
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let mut victims = cluster.running_members();
         while victims.len() > self.count {
             victims.swap_remove(random.random_range(0..victims.len()));
         }
         // Frozen first, so that none of them syncs what the others' deaths bring about.
         for node in &victims {
-            arena.freeze(*node)?;
+            cluster.freeze(*node)?;
         }
-        let mut lost = Vec::new();
+        let mut losses = Vec::new();
         for node in &victims {
             let keep = ["nothing", "prefix", "pages"][random.random_range(0..3)];
-            let order = format!("cut keep={keep} seed={}", random.random_range(1..1_000));
-            let answer = arena.disk(*node)?.tell(&order)?;
-            lost.push(format!("{} ({keep}): {}", name(*node), answer["lost"]));
-            arena.kill(*node)?;
+            let command = format!("cut keep={keep} seed={}", random.random_range(1..1_000));
+            let response = cluster.disk(*node)?.send(&command)?;
+            losses.push(format!(
+                "{} ({keep}): {}",
+                node_name(*node),
+                response["lost"]
+            ));
+            cluster.kill(*node)?;
         }
         self.victims.clone_from(&victims);
-        Ok(Broken::new(victims, lost.join("; ")))
+        Ok(InjectedFault::new(victims, losses.join("; ")))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         for node in std::mem::take(&mut self.victims) {
-            arena.start(node)?;
+            cluster.start(node)?;
         }
         Ok(())
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(1)
     }
 }

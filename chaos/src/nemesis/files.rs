@@ -8,26 +8,26 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use rand::{RngExt, rngs::StdRng};
 use trellis_checker::history::NodeEvent;
-use trellis_store::tamper::tear_the_log;
+use trellis_store::tamper::inject_torn_write;
 
-use super::{Broken, Nemesis};
-use crate::arena::{Arena, name};
+use super::{InjectedFault, Nemesis};
+use crate::cluster::{Cluster, node_name};
 
 /// "Belongs to another cluster, is stale or removed."
-pub(super) const FOREIGN: i32 = 76;
+pub(super) const EXIT_FOREIGN_DIR: i32 = 76;
 
 /// How long a node may take to learn from the others that it must not take part.
-pub(super) const REFUSED_MAX: Duration = Duration::from_secs(40);
+pub(super) const REJECTION_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// All files under a folder, in order.
-pub(super) fn files(folder: &Path) -> Result<Vec<PathBuf>> {
+pub(super) fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).with_context(|| dir.display().to_string())? {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else {
                 found.push(path);
             }
@@ -37,27 +37,27 @@ pub(super) fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    for file in files(from)? {
-        let at = to.join(file.strip_prefix(from)?);
-        if let Some(folder) = at.parent() {
-            fs::create_dir_all(folder)?;
+fn copy_dir(from: &Path, to: &Path) -> Result<()> {
+    for file in list_files(from)? {
+        let target = to.join(file.strip_prefix(from)?);
+        if let Some(dir) = target.parent() {
+            fs::create_dir_all(dir)?;
         }
-        fs::copy(&file, &at)?;
+        fs::copy(&file, &target)?;
     }
     Ok(())
 }
 
 /// Waits until a started node has ended by itself because its folder must not be used.
-pub(super) fn is_refused(arena: &mut Arena, node: usize) -> Result<()> {
-    arena.node(node).wait_for_end(REFUSED_MAX)?;
-    arena.note(node, NodeEvent::Killed);
-    let code = arena.node(node).exit_code();
-    if code != Some(FOREIGN) {
-        let words = arena.node(node).last_words(10);
+pub(super) fn wait_for_rejection(cluster: &mut Cluster, node: usize) -> Result<()> {
+    cluster.node(node).wait_for_exit(REJECTION_TIMEOUT)?;
+    cluster.record_event(node, NodeEvent::Killed);
+    let code = cluster.node(node).exit_code();
+    if code != Some(EXIT_FOREIGN_DIR) {
+        let log_tail = cluster.node(node).log_tail(10);
         bail!(
-            "{} ended with {code:?}, not {FOREIGN}:\n{words}",
-            name(node)
+            "{} ended with {code:?}, not {EXIT_FOREIGN_DIR}:\n{log_tail}",
+            node_name(node)
         );
     }
     Ok(())
@@ -66,78 +66,78 @@ pub(super) fn is_refused(arena: &mut Arena, node: usize) -> Result<()> {
 /// An older copy of a node's folder is put in its place. The node must not start with it; with an
 /// empty folder it may come back.
 #[derive(Debug, Default)]
-pub(super) struct Stale {
+pub(super) struct StaleDataDir {
     node: Option<usize>,
 }
 
-impl Nemesis for Stale {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = arena.follower(random)?;
-        let data = arena.data_dir(node);
-        let copied = arena.folder().join("older-copy");
-        arena.kill(node)?;
-        copy(&data, &copied)?;
-        arena.start(node)?;
+impl Nemesis for StaleDataDir {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = cluster.random_follower(random)?;
+        let data_dir = cluster.data_dir(node);
+        let copy_path = cluster.work_dir().join("older-copy");
+        cluster.kill(node)?;
+        copy_dir(&data_dir, &copy_path)?;
+        cluster.start(node)?;
         thread::sleep(Duration::from_secs(4));
-        arena.kill(node)?;
-        fs::remove_dir_all(&data)?;
+        cluster.kill(node)?;
+        fs::remove_dir_all(&data_dir)?;
         // The node may have a disk of its own, from which nothing can be moved here and back.
-        copy(&copied, &data)?;
-        fs::remove_dir_all(&copied)?;
-        arena.start(node)?;
-        is_refused(arena, node)?;
+        copy_dir(&copy_path, &data_dir)?;
+        fs::remove_dir_all(&copy_path)?;
+        cluster.start(node)?;
+        wait_for_rejection(cluster, node)?;
         self.node = Some(node);
-        let seen = format!("{} refuses its older folder", name(node));
-        Ok(Broken::new([node], seen))
+        let observation = format!("{} refuses its older folder", node_name(node));
+        Ok(InjectedFault::new([node], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
-        fs::remove_dir_all(arena.data_dir(node))?;
-        arena.start(node)
+        fs::remove_dir_all(cluster.data_dir(node))?;
+        cluster.start(node)
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(1)
     }
 }
 
 /// A node's folder is deleted. It comes back under a new id.
 #[derive(Debug, Default)]
-pub(super) struct Deleted {
+pub(super) struct DeletedDataDir {
     node: Option<(usize, String)>,
 }
 
-impl Nemesis for Deleted {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = arena.leader_or_any(random)?;
-        let id = arena.status(node)?["node"].to_string();
-        arena.kill(node)?;
-        fs::remove_dir_all(arena.data_dir(node))?;
-        let seen = format!("{} ({id}) has nothing left", name(node));
+impl Nemesis for DeletedDataDir {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = cluster.leader_or_any(random)?;
+        let id = cluster.status(node)?["node"].to_string();
+        cluster.kill(node)?;
+        fs::remove_dir_all(cluster.data_dir(node))?;
+        let observation = format!("{} ({id}) has nothing left", node_name(node));
         self.node = Some((node, id));
-        Ok(Broken::new([node], seen))
+        Ok(InjectedFault::new([node], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
-        let Some((node, before)) = self.node.take() else {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
+        let Some((node, old_id)) = self.node.take() else {
             return Ok(());
         };
-        arena.start(node)?;
-        arena.settle(crate::arena::READY_MAX)?;
-        let after = arena.status(node)?["node"].to_string();
-        if after == before {
+        cluster.start(node)?;
+        cluster.wait_until_ready(crate::cluster::READY_TIMEOUT)?;
+        let new_id = cluster.status(node)?["node"].to_string();
+        if new_id == old_id {
             bail!(
-                "{} came back under the id that it lost: {after}",
-                name(node)
+                "{} came back under the id that it lost: {new_id}",
+                node_name(node)
             );
         }
         Ok(())
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(2)
     }
 }
@@ -145,36 +145,36 @@ impl Nemesis for Deleted {
 /// The log of a killed node gets some sectors of a further write at its end, as a power cut leaves
 /// them.
 #[derive(Debug, Default)]
-pub(super) struct Torn {
+pub(super) struct TornWrite {
     node: Option<usize>,
 }
 
-impl Nemesis for Torn {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = arena.follower(random)?;
-        arena.kill(node)?;
+impl Nemesis for TornWrite {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = cluster.random_follower(random)?;
+        cluster.kill(node)?;
         let sectors = random.random_range(2..40);
         let mut written: Vec<bool> = (0..sectors).map(|_| random.random()).collect();
         // Never all of them: that would be a write.
         written[random.random_range(0..sectors)] = false;
-        tear_the_log(&arena.data_dir(node), &written)?;
+        inject_torn_write(&cluster.data_dir(node), &written)?;
         self.node = Some(node);
-        let seen = format!(
+        let observation = format!(
             "{}: {} of {sectors} sectors of a write behind the log",
-            name(node),
-            written.iter().filter(|it| **it).count()
+            node_name(node),
+            written.iter().filter(|is_written| **is_written).count()
         );
-        Ok(Broken::new([node], seen))
+        Ok(InjectedFault::new([node], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
-        arena.start(node)
+        cluster.start(node)
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(1)
     }
 }

@@ -3,69 +3,75 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use rand::rngs::StdRng;
 
-use super::{Broken, Nemesis};
-use crate::arena::{Arena, name};
+use super::{InjectedFault, Nemesis};
+use crate::cluster::{Cluster, node_name};
 
 /// SIGSTOP of one node, SIGCONT at the end.
 #[derive(Debug)]
 pub(super) struct Freeze {
-    leader: bool,
+    targets_leader: bool,
     seconds: u64,
     victim: Option<usize>,
     /// With it frozen there is to be another leader: it led, and the two others are in touch.
-    replaced: bool,
+    expects_new_leader: bool,
 }
 
 impl Freeze {
     pub(super) fn leader(seconds: u64) -> Self {
         Self {
-            leader: true,
+            targets_leader: true,
             seconds,
             victim: None,
-            replaced: false,
+            expects_new_leader: false,
         }
     }
 
     pub(super) fn follower(seconds: u64) -> Self {
         Self {
-            leader: false,
+            targets_leader: false,
             ..Self::leader(seconds)
         }
     }
 }
 
 impl Nemesis for Freeze {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let victim = if self.leader {
-            arena.leader_or_any(random)?
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let victim = if self.targets_leader {
+            cluster.leader_or_any(random)?
         } else {
-            arena.follower(random)?
+            cluster.random_follower(random)?
         };
-        let led = arena.leading().is_some_and(|claim| claim.0 == victim);
-        self.replaced = led && arena.can_spare(victim);
-        arena.freeze(victim)?;
+        let was_leader = cluster
+            .current_leader()
+            .is_some_and(|claim| claim.0 == victim);
+        self.expects_new_leader = was_leader && cluster.has_majority_without(victim);
+        cluster.freeze(victim)?;
         self.victim = Some(victim);
-        Ok(Broken::new(
+        Ok(InjectedFault::new(
             [victim],
-            format!("{} is stopped", name(victim)),
+            format!("{} is stopped", node_name(victim)),
         ))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         let Some(victim) = self.victim.take() else {
             return Ok(());
         };
-        let other = if self.replaced {
-            Some(arena.another_leads(victim).context("while it is stopped"))
+        let new_leader = if self.expects_new_leader {
+            Some(
+                cluster
+                    .wait_for_new_leader(victim)
+                    .context("while it is stopped"),
+            )
         } else {
             None
         };
-        arena.thaw(victim)?;
-        other.transpose()?;
+        cluster.thaw(victim)?;
+        new_leader.transpose()?;
         Ok(())
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(self.seconds)
     }
 }

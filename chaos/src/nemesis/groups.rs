@@ -9,73 +9,77 @@ use anyhow::{Context as _, Result, bail};
 use rand::{RngExt, rngs::StdRng};
 use trellis_testkit::network::{Filter, Hook};
 
-use super::{Broken, Incident, Nemesis};
-use crate::arena::{Arena, MOVING, host, name, wait};
+use super::{InjectedFault, Nemesis, OneShotNemesis};
+use crate::cluster::{Cluster, MOVING_TUBE, host, node_name, wait_until};
 
 /// How long packets may take to run into a filter that is meant for them.
-const MET_MAX: Duration = Duration::from_secs(8);
+const DROP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long it is watched who talks with nodes of other groups.
-const WATCHED: Duration = Duration::from_secs(1);
+const SAMPLE_TIME: Duration = Duration::from_secs(1);
 
 /// How often a tube moves.
-const MOVES: usize = 6;
+const MOVE_COUNT: usize = 6;
 
 /// How long it may take until a tube is empty at the moment in which it is to move.
-const MOVE_MAX: Duration = Duration::from_secs(60);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lays a filter at each of `nodes` for whatever comes from `others`.
-fn filters(
-    arena: &Arena,
+fn install_filters(
+    cluster: &Cluster,
     nodes: &[usize],
-    others: &[usize],
-    what: &str,
+    sources: &[usize],
+    label: &str,
     target: &str,
 ) -> Result<Vec<Filter>> {
-    let faces = others.iter().flat_map(|other| arena.faces(*other));
-    let rules = faces.map(|face| {
-        let face = face.to_string();
-        ["-s", &face, "-j", target].map(str::to_owned).into()
+    let ips = sources.iter().flat_map(|other| cluster.peer_ips(*other));
+    let rules = ips.map(|ip| {
+        let ip = ip.to_string();
+        ["-s", &ip, "-j", target].map(str::to_owned).into()
     });
     let rules: Vec<Vec<String>> = rules.collect();
-    let lay = |node: &usize| Filter::lay(arena.network(), host(*node), Hook::Input, what, &rules);
-    Ok(nodes.iter().map(lay).collect::<Result<_, _>>()?)
+    let install =
+        |node: &usize| Filter::install(cluster.network(), host(*node), Hook::Input, label, &rules);
+    Ok(nodes.iter().map(install).collect::<Result<_, _>>()?)
 }
 
 /// No packet gets from one group to another. Clients reach both.
 #[derive(Debug, Default)]
-pub(super) struct Cut {
+pub(super) struct GroupPartition {
     filters: Vec<Filter>,
 }
 
-impl Nemesis for Cut {
-    fn begin(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<Broken> {
-        let (own, others) = (arena.members().to_vec(), arena.others());
-        self.filters = filters(arena, &own, &others, "groups", "DROP")?;
+impl Nemesis for GroupPartition {
+    fn inject(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
+        let (own, others) = (cluster.members().to_vec(), cluster.other_group_members());
+        self.filters = install_filters(cluster, &own, &others, "groups", "DROP")?;
         self.filters
-            .extend(filters(arena, &others, &own, "groups", "DROP")?);
-        let met = wait(MET_MAX, "packets run into the filters", || {
-            let mut met = 0;
+            .extend(install_filters(cluster, &others, &own, "groups", "DROP")?);
+        let dropped = wait_until(DROP_TIMEOUT, "packets run into the filters", || {
+            let mut dropped = 0;
             for filter in &self.filters {
-                met += filter.met(arena.network())?;
+                dropped += filter.matched_packets(cluster.network())?;
             }
-            if met < 10 {
-                bail!("only {met} did");
+            if dropped < 10 {
+                bail!("only {dropped} did");
             }
-            Ok(met)
+            Ok(dropped)
         })?;
         // No node of either is broken: each group goes on by itself.
-        Ok(Broken::new([], format!("{met} packets dropped so far")))
+        Ok(InjectedFault::new(
+            [],
+            format!("{dropped} packets dropped so far"),
+        ))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         for filter in self.filters.drain(..) {
-            filter.lift(arena.network())?;
+            filter.remove(cluster.network())?;
         }
         Ok(())
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         // Past the time after which who waits for the other group is told so.
         Duration::from_secs(9)
     }
@@ -83,94 +87,97 @@ impl Nemesis for Cut {
 
 /// One group has no majority. What that delays in the other is for the checker (G9).
 #[derive(Debug, Default)]
-pub(super) struct Majority {
+pub(super) struct KillMajority {
     victims: Vec<usize>,
 }
 
-impl Nemesis for Majority {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let victims = [arena.leader()?, arena.follower(random)?];
+impl Nemesis for KillMajority {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let victims = [cluster.wait_for_leader()?, cluster.random_follower(random)?];
         for victim in victims {
-            arena.kill(victim)?;
+            cluster.kill(victim)?;
             self.victims.push(victim);
         }
-        let names = victims.map(name).join(" and ");
-        Ok(Broken::new(victims, format!("{names} are gone")))
+        let names = victims.map(node_name).join(" and ");
+        Ok(InjectedFault::new(victims, format!("{names} are gone")))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         for victim in self.victims.drain(..) {
-            arena.start(victim)?;
+            cluster.start(victim)?;
         }
         Ok(())
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(8)
     }
 }
 
 /// The node that hears most from other groups' nodes: it has sessions of their clients.
 #[derive(Debug, Default)]
-pub(super) struct Host {
+pub(super) struct KillBusiestNode {
     victim: Option<usize>,
 }
 
-impl Nemesis for Host {
-    fn begin(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<Broken> {
-        let (living, others) = (arena.living(), arena.others());
-        let counters = filters(arena, &living, &others, "hosts", "RETURN")?;
-        thread::sleep(WATCHED);
-        let mut heard = Vec::new();
-        for (node, counter) in living.into_iter().zip(counters) {
-            heard.push((counter.met(arena.network())?, node));
-            counter.lift(arena.network())?;
+impl Nemesis for KillBusiestNode {
+    fn inject(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
+        let (running, others) = (cluster.running_members(), cluster.other_group_members());
+        let counters = install_filters(cluster, &running, &others, "hosts", "RETURN")?;
+        thread::sleep(SAMPLE_TIME);
+        let mut packet_counts = Vec::new();
+        for (node, counter) in running.into_iter().zip(counters) {
+            packet_counts.push((counter.matched_packets(cluster.network())?, node));
+            counter.remove(cluster.network())?;
         }
-        let (packets, victim) = heard.into_iter().max().context("no node lives")?;
+        let (packets, victim) = packet_counts.into_iter().max().context("no node lives")?;
         if packets < 10 {
             bail!("only {packets} packets came from the other group: it has no clients here");
         }
-        arena.kill(victim)?;
+        cluster.kill(victim)?;
         self.victim = Some(victim);
-        let seen = format!(
+        let observation = format!(
             "{} is gone, which got {packets} packets a second from the other group",
-            name(victim)
+            node_name(victim)
         );
-        Ok(Broken::new([victim], seen))
+        Ok(InjectedFault::new([victim], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
-        self.victim.take().map_or(Ok(()), |node| arena.start(node))
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
+        self.victim
+            .take()
+            .map_or(Ok(()), |node| cluster.start(node))
     }
 }
 
 /// The tube moves to and fro. It can whenever it has no job at that moment; else nothing changes.
 #[derive(Debug)]
-pub(super) struct Place;
+pub(super) struct MoveTube;
 
-impl Incident for Place {
-    fn happen(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let living = arena.living();
-        let mut refused = 0;
-        for number in 0..MOVES {
-            let until = Instant::now() + MOVE_MAX;
+impl OneShotNemesis for MoveTube {
+    fn run(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let running = cluster.running_members();
+        let mut refusals = 0;
+        for number in 0..MOVE_COUNT {
+            let deadline = Instant::now() + MOVE_TIMEOUT;
             loop {
-                let asked = living[random.random_range(0..living.len())];
+                let via_node = running[random.random_range(0..running.len())];
                 // It begins in group 0.
-                let why = match arena.place(asked, MOVING, (number + 1) % 2) {
+                let reason = match cluster.assign_tube(via_node, MOVING_TUBE, (number + 1) % 2) {
                     Ok(None) => break,
-                    Ok(Some(why)) => why,
+                    Ok(Some(reason)) => reason,
                     Err(error) => format!("{error:#}"),
                 };
-                refused += 1;
-                if Instant::now() > until {
-                    bail!("{MOVING} can't be placed: {why}");
+                refusals += 1;
+                if Instant::now() > deadline {
+                    bail!("{MOVING_TUBE} can't be placed: {reason}");
                 }
                 thread::sleep(Duration::from_millis(random.random_range(10..200)));
             }
             thread::sleep(Duration::from_millis(random.random_range(100..1_000)));
         }
-        let seen = format!("{MOVING} moved {MOVES} times, and was refused {refused} times");
-        Ok(Broken::new([], seen))
+        let observation =
+            format!("{MOVING_TUBE} moved {MOVE_COUNT} times, and was refused {refusals} times");
+        Ok(InjectedFault::new([], observation))
     }
 }

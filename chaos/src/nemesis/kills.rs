@@ -3,107 +3,112 @@ use std::{thread, time::Duration};
 use anyhow::Result;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
-use super::{Broken, Incident, Nemesis};
-use crate::arena::{Arena, name};
+use super::{InjectedFault, Nemesis, OneShotNemesis};
+use crate::cluster::{Cluster, node_name};
 
 /// kill -9 of one node; it is started again at the end.
 #[derive(Debug)]
 pub(super) struct Kill {
-    leader: bool,
+    targets_leader: bool,
     victim: Option<usize>,
 }
 
 impl Kill {
     pub(super) fn leader() -> Self {
         Self {
-            leader: true,
+            targets_leader: true,
             victim: None,
         }
     }
 
     pub(super) fn follower() -> Self {
         Self {
-            leader: false,
+            targets_leader: false,
             victim: None,
         }
     }
 }
 
 impl Nemesis for Kill {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let victim = if self.leader {
-            arena.leader_or_any(random)?
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let victim = if self.targets_leader {
+            cluster.leader_or_any(random)?
         } else {
-            arena.follower(random)?
+            cluster.random_follower(random)?
         };
-        arena.kill(victim)?;
+        cluster.kill(victim)?;
         self.victim = Some(victim);
-        Ok(Broken::new([victim], format!("{} is gone", name(victim))))
+        Ok(InjectedFault::new(
+            [victim],
+            format!("{} is gone", node_name(victim)),
+        ))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
-        self.victim.take().map_or(Ok(()), |node| arena.start(node))
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
+        self.victim
+            .take()
+            .map_or(Ok(()), |node| cluster.start(node))
     }
 }
 
 /// Whoever leads is killed and started at once, while the one before still comes back.
 #[derive(Debug, Default)]
-pub(super) struct Again {
+pub(super) struct RepeatedLeaderKill {
     victims: Vec<usize>,
 }
 
-impl Incident for Again {
-    fn happen(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
+impl OneShotNemesis for RepeatedLeaderKill {
+    fn run(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
         for _ in 0..5 {
-            let victim = arena.leader_or_any(random)?;
-            arena.kill(victim)?;
-            arena.start(victim)?;
+            let victim = cluster.leader_or_any(random)?;
+            cluster.kill(victim)?;
+            cluster.start(victim)?;
             self.victims.push(victim);
             thread::sleep(Duration::from_millis(random.random_range(200..1_200)));
         }
-        let names: Vec<_> = self.victims.iter().map(|node| name(*node)).collect();
-        let seen = format!("{} went in turn", names.join(", "));
+        let names: Vec<_> = self.victims.iter().map(|node| node_name(*node)).collect();
+        let observation = format!("{} went in turn", names.join(", "));
         let mut nodes = self.victims.clone();
         nodes.sort_unstable();
         nodes.dedup();
-        Ok(Broken::new(nodes, seen))
+        Ok(InjectedFault::new(nodes, observation))
     }
 }
 
 /// A follower is killed; while it catches up the leader is.
 #[derive(Debug)]
-pub(super) struct Both;
+pub(super) struct KillFollowerThenLeader;
 
-impl Incident for Both {
-    fn happen(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let follower = arena.follower(random)?;
-        arena.kill(follower)?;
+impl OneShotNemesis for KillFollowerThenLeader {
+    fn run(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let follower = cluster.random_follower(random)?;
+        cluster.kill(follower)?;
         // Something to catch up with.
         thread::sleep(Duration::from_secs(3));
-        let leader = arena.leader()?;
-        arena.start(follower)?;
+        let leader = cluster.wait_for_leader()?;
+        cluster.start(follower)?;
         thread::sleep(Duration::from_millis(random.random_range(50..800)));
-        arena.kill(leader)?;
+        cluster.kill(leader)?;
         thread::sleep(Duration::from_secs(2));
-        arena.start(leader)?;
-        let seen = format!(
+        cluster.start(leader)?;
+        let observation = format!(
             "{} is gone, back, and {} is gone",
-            name(follower),
-            name(leader)
+            node_name(follower),
+            node_name(leader)
         );
-        Ok(Broken::new([follower, leader], seen))
+        Ok(InjectedFault::new([follower, leader], observation))
     }
 }
 
 /// Several are killed at once and come back one by one, in any order.
 #[derive(Debug)]
-pub(super) struct Several {
+pub(super) struct KillSeveral {
     count: usize,
     victims: Vec<usize>,
 }
 
-impl Several {
-    pub(super) fn of(count: usize) -> Self {
+impl KillSeveral {
+    pub(super) fn new(count: usize) -> Self {
         Self {
             count,
             victims: Vec::new(),
@@ -111,30 +116,30 @@ impl Several {
     }
 }
 
-impl Nemesis for Several {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let mut victims = arena.living();
+impl Nemesis for KillSeveral {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let mut victims = cluster.running_members();
         victims.shuffle(random);
         victims.truncate(self.count);
         for victim in &victims {
-            arena.kill(*victim)?;
+            cluster.kill(*victim)?;
         }
         self.victims.clone_from(&victims);
         victims.sort_unstable();
-        let seen = format!("{} nodes are gone", victims.len());
-        Ok(Broken::new(victims, seen))
+        let observation = format!("{} nodes are gone", victims.len());
+        Ok(InjectedFault::new(victims, observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<()> {
         self.victims.shuffle(random);
         for victim in std::mem::take(&mut self.victims) {
-            arena.start(victim)?;
+            cluster.start(victim)?;
             thread::sleep(Duration::from_millis(random.random_range(0..800)));
         }
         Ok(())
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         // With two of three gone the third has time to say so.
         Duration::from_secs(if self.count == 2 { 7 } else { 1 })
     }

@@ -4,25 +4,25 @@ use anyhow::{Result, bail};
 use rand::rngs::StdRng;
 use trellis_testkit::network::{Filter, Hook};
 
-use super::{Broken, Nemesis};
-use crate::arena::{Arena, host, name, wait};
+use super::{InjectedFault, Nemesis};
+use crate::cluster::{Cluster, host, node_name, wait_until};
 
 /// How long packets may take to run into a filter that is meant for them.
-const MET_MAX: Duration = Duration::from_secs(8);
+const DROP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The port at which clients connect.
-const CLIENTS_PORT: &str = "11300";
+const CLIENT_PORT: &str = "11300";
 
 /// Packets that go nowhere; nobody is told.
 #[derive(Debug)]
-pub(super) struct Cut {
-    what: What,
+pub(super) struct Partition {
+    kind: PartitionKind,
     seconds: u64,
     filters: Vec<Filter>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum PartitionKind {
     LeaderAlone,
     FollowerAlone,
     DeafLeader,
@@ -32,156 +32,164 @@ enum What {
     Clients,
 }
 
-impl Cut {
-    fn of(what: What) -> Self {
+impl Partition {
+    fn new(kind: PartitionKind) -> Self {
         Self {
-            what,
+            kind,
             seconds: 5,
             filters: Vec::new(),
         }
     }
 
-    pub(super) fn leader_alone() -> Self {
-        Self::of(What::LeaderAlone)
+    pub(super) fn isolated_leader() -> Self {
+        Self::new(PartitionKind::LeaderAlone)
     }
 
-    pub(super) fn follower_alone() -> Self {
-        Self::of(What::FollowerAlone)
+    pub(super) fn isolated_follower() -> Self {
+        Self::new(PartitionKind::FollowerAlone)
     }
 
     pub(super) fn deaf_leader() -> Self {
-        Self::of(What::DeafLeader)
+        Self::new(PartitionKind::DeafLeader)
     }
 
     pub(super) fn mute_follower() -> Self {
-        Self::of(What::MuteFollower)
+        Self::new(PartitionKind::MuteFollower)
     }
 
     pub(super) fn bridge() -> Self {
-        Self::of(What::Bridge)
+        Self::new(PartitionKind::Bridge)
     }
 
-    pub(super) fn leaders_peers() -> Self {
-        Self::of(What::LeadersPeers)
+    pub(super) fn leader_without_peers() -> Self {
+        Self::new(PartitionKind::LeadersPeers)
     }
 
-    pub(super) fn clients(seconds: u64) -> Self {
+    pub(super) fn from_clients(seconds: u64) -> Self {
         Self {
             seconds,
-            ..Self::of(What::Clients)
+            ..Self::new(PartitionKind::Clients)
         }
     }
 
     /// What `from` sends does not reach `to`.
-    fn peers(&mut self, arena: &Arena, from: usize, to: usize) -> Result<()> {
-        let rules: Vec<_> = arena
-            .faces(from)
+    fn block_peer(&mut self, cluster: &Cluster, from: usize, to: usize) -> Result<()> {
+        let rules: Vec<_> = cluster
+            .peer_ips(from)
             .into_iter()
-            .map(|face| drop_from(face, &[]))
+            .map(|ip| drop_rule(ip, &[]))
             .collect();
-        self.lay(arena, to, Hook::Input, &format!("p{from}"), &rules)
+        self.install_filter(cluster, to, Hook::Input, &format!("p{from}"), &rules)
     }
 
     /// No packet between the node and any client arrives, in either direction.
-    fn cut_clients(&mut self, arena: &Arena, node: usize) -> Result<()> {
-        let port = ["-p", "tcp", "--dport", CLIENTS_PORT];
-        let rules: Vec<_> = arena
-            .clients()
+    fn block_clients(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
+        let port = ["-p", "tcp", "--dport", CLIENT_PORT];
+        let rules: Vec<_> = cluster
+            .client_ips()
             .into_iter()
-            .map(|client| drop_from(client, &port))
+            .map(|client| drop_rule(client, &port))
             .collect();
-        self.lay(arena, node, Hook::Input, "cin", &rules)?;
-        let answers = ["-p", "tcp", "--sport", CLIENTS_PORT, "-j", "DROP"];
-        let answers = answers.map(str::to_owned).into();
-        self.lay(arena, node, Hook::Output, "cout", &[answers])
+        self.install_filter(cluster, node, Hook::Input, "cin", &rules)?;
+        let drop_replies = ["-p", "tcp", "--sport", CLIENT_PORT, "-j", "DROP"];
+        let drop_replies = drop_replies.map(str::to_owned).into();
+        self.install_filter(cluster, node, Hook::Output, "cout", &[drop_replies])
     }
 
-    fn lay(
+    fn install_filter(
         &mut self,
-        arena: &Arena,
+        cluster: &Cluster,
         node: usize,
         hook: Hook,
         name: &str,
         rules: &[Vec<String>],
     ) -> Result<()> {
         // Two of these may be in force at the same node.
-        let name = format!("{name}-{:?}", self.what);
-        let filter = Filter::lay(arena.network(), host(node), hook, &name, rules)?;
+        let name = format!("{name}-{:?}", self.kind);
+        let filter = Filter::install(cluster.network(), host(node), hook, &name, rules)?;
         self.filters.push(filter);
         Ok(())
     }
 }
 
-fn drop_from(address: Ipv4Addr, matching: &[&str]) -> Vec<String> {
+fn drop_rule(address: Ipv4Addr, matching: &[&str]) -> Vec<String> {
     let mut rule = vec!["-s".to_owned(), address.to_string()];
-    rule.extend(matching.iter().map(|word| (*word).to_owned()));
+    rule.extend(matching.iter().map(|argument| (*argument).to_owned()));
     rule.extend(["-j".to_owned(), "DROP".to_owned()]);
     rule
 }
 
-impl Nemesis for Cut {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = match self.what {
-            What::FollowerAlone | What::MuteFollower => arena.follower(random)?,
-            _ => arena.leader_or_any(random)?,
+impl Nemesis for Partition {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = match self.kind {
+            PartitionKind::FollowerAlone | PartitionKind::MuteFollower => {
+                cluster.random_follower(random)?
+            }
+            _ => cluster.leader_or_any(random)?,
         };
         // Those of its own group first.
-        let others = arena.members().iter().copied().chain(arena.others());
+        let others = cluster
+            .members()
+            .iter()
+            .copied()
+            .chain(cluster.other_group_members());
         let others: Vec<_> = others.filter(|other| *other != node).collect();
         let mut nodes = vec![node];
-        match self.what {
-            What::LeaderAlone | What::FollowerAlone | What::LeadersPeers => {
+        match self.kind {
+            PartitionKind::LeaderAlone
+            | PartitionKind::FollowerAlone
+            | PartitionKind::LeadersPeers => {
                 for other in &others {
-                    self.peers(arena, node, *other)?;
-                    self.peers(arena, *other, node)?;
+                    self.block_peer(cluster, node, *other)?;
+                    self.block_peer(cluster, *other, node)?;
                 }
-                if self.what != What::LeadersPeers {
-                    self.cut_clients(arena, node)?;
+                if self.kind != PartitionKind::LeadersPeers {
+                    self.block_clients(cluster, node)?;
                 }
             }
-            What::DeafLeader => {
+            PartitionKind::DeafLeader => {
                 for other in &others {
-                    self.peers(arena, *other, node)?;
+                    self.block_peer(cluster, *other, node)?;
                 }
             }
-            What::MuteFollower => {
+            PartitionKind::MuteFollower => {
                 for other in &others {
-                    self.peers(arena, node, *other)?;
+                    self.block_peer(cluster, node, *other)?;
                 }
             }
-            What::Bridge => {
+            PartitionKind::Bridge => {
                 let Some(other) = others.first() else {
                     bail!("there is nobody else");
                 };
-                self.peers(arena, node, *other)?;
-                self.peers(arena, *other, node)?;
+                self.block_peer(cluster, node, *other)?;
+                self.block_peer(cluster, *other, node)?;
                 nodes.push(*other);
             }
-            What::Clients => self.cut_clients(arena, node)?,
+            PartitionKind::Clients => self.block_clients(cluster, node)?,
         }
-        let met = wait(MET_MAX, "packets run into the filters", || {
-            let mut met = 0;
+        let dropped = wait_until(DROP_TIMEOUT, "packets run into the filters", || {
+            let mut dropped = 0;
             for filter in &self.filters {
-                met += filter.met(arena.network())?;
+                dropped += filter.matched_packets(cluster.network())?;
             }
-            if met == 0 {
+            if dropped == 0 {
                 bail!("none did");
             }
-            Ok(met)
+            Ok(dropped)
         })?;
-        let names: Vec<_> = nodes.iter().map(|node| name(*node)).collect();
-        let seen = format!("{}: {met} packets dropped so far", names.join(" and "));
-        Ok(Broken::new(nodes, seen))
+        let names: Vec<_> = nodes.iter().map(|node| node_name(*node)).collect();
+        let observation = format!("{}: {dropped} packets dropped so far", names.join(" and "));
+        Ok(InjectedFault::new(nodes, observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         for filter in self.filters.drain(..) {
-            filter.lift(arena.network())?;
+            filter.remove(cluster.network())?;
         }
         Ok(())
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(self.seconds)
     }
 }

@@ -5,10 +5,10 @@ use std::{fs, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use serde_json::Value;
-use trellis_testkit::admin::ask;
+use trellis_testkit::admin::http_request;
 
-use super::{Broken, Incident};
-use crate::arena::{Arena, READY_MAX, name, wait};
+use super::{InjectedFault, OneShotNemesis};
+use crate::cluster::{Cluster, READY_TIMEOUT, node_name, wait_until};
 
 /// The lost nodes may have assigned this many IDs that the survivor has not seen.
 const ID_GAP_MIN: u64 = 1_000_000;
@@ -18,65 +18,77 @@ const ID_GAP_MIN: u64 = 1_000_000;
 #[derive(Debug)]
 pub(super) struct Recover;
 
-impl Incident for Recover {
-    fn happen(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<Broken> {
-        let members = arena.members().to_vec();
+impl OneShotNemesis for Recover {
+    fn run(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
+        let members = cluster.members().to_vec();
         for node in &members {
-            arena.kill(*node)?;
+            cluster.kill(*node)?;
         }
-        let before = arena.load().context("no load")?.newest_id();
+        let highest_id_before = cluster.workload().context("no load")?.highest_job_id();
         let mut reports = Vec::new();
         for node in &members {
-            let report = recover(arena, *node, &[])?;
-            let last = report["last"].as_str().and_then(|it| it.split_once('/'));
-            let (term, index) = last.with_context(|| format!("no log position: {report}"))?;
+            let report = run_recover(cluster, *node, &[])?;
+            let last_log_id = report["last"]
+                .as_str()
+                .and_then(|text| text.split_once('/'));
+            let (term, index) =
+                last_log_id.with_context(|| format!("no log position: {report}"))?;
             reports.push(((term.parse::<u64>()?, index.parse::<u64>()?), *node, report));
         }
-        let newest = reports.into_iter().max_by_key(|(last, ..)| *last);
+        let newest = reports
+            .into_iter()
+            .max_by_key(|(last_log_id, ..)| *last_log_id);
         let (_, survivor, report) = newest.context("no members")?;
-        let cluster = report["cluster"].as_str().unwrap_or_default();
-        recover(arena, survivor, &["--give-up", cluster])?;
+        let cluster_id = report["cluster"].as_str().unwrap_or_default();
+        run_recover(cluster, survivor, &["--give-up", cluster_id])?;
         for node in &members {
             if *node != survivor {
-                fs::remove_dir_all(arena.data_dir(*node))?;
+                fs::remove_dir_all(cluster.data_dir(*node))?;
             }
-            arena.start(*node)?;
+            cluster.start(*node)?;
         }
-        arena.settle(READY_MAX)?;
-        let api = arena.apis()?.addresses[survivor];
-        let resumed = ask(
+        cluster.wait_until_ready(READY_TIMEOUT)?;
+        let api = cluster.api_config()?.addresses[survivor];
+        let resume_response = http_request(
             api,
             "POST",
             "/v1/outgoing/resume",
             "",
             Duration::from_secs(30),
         )?;
-        ensure!(resumed.status < 300, "outgoing resume: {}", resumed.body);
+        ensure!(
+            resume_response.status < 300,
+            "outgoing resume: {}",
+            resume_response.body
+        );
 
-        let after = wait(
-            READY_MAX,
+        let highest_id = wait_until(
+            READY_TIMEOUT,
             "an ID that the lost nodes cannot have assigned",
             || {
-                let after = arena.load().context("no load")?.newest_id();
+                let highest_id = cluster.workload().context("no load")?.highest_job_id();
                 ensure!(
-                    after.0 > before.0 + ID_GAP_MIN,
-                    "job {after} follows job {before}"
+                    highest_id.0 > highest_id_before.0 + ID_GAP_MIN,
+                    "job {highest_id} follows job {highest_id_before}"
                 );
-                Ok(after)
+                Ok(highest_id)
             },
         )?;
-        let seen = format!("{} goes on alone, from ID {after}", name(survivor));
-        Ok(Broken::new(members, seen))
+        let observation = format!(
+            "{} goes on alone, from ID {highest_id}",
+            node_name(survivor)
+        );
+        Ok(InjectedFault::new(members, observation))
     }
 }
 
 /// Runs the command in the node's network namespace, because it asks the other members.
-fn recover(arena: &mut Arena, node: usize, words: &[&str]) -> Result<Value> {
-    let launch = &arena.node(node).launch;
+fn run_recover(cluster: &mut Cluster, node: usize, args: &[&str]) -> Result<Value> {
+    let launch = &cluster.node(node).launch;
     let mut command = launch.command();
     command.args(["recover", "--json", "--name", &launch.name]);
     let output = command
-        .args(words)
+        .args(args)
         .arg("--data-dir")
         .arg(&launch.data_dir)
         .output()?;

@@ -5,116 +5,123 @@ use rand::rngs::StdRng;
 use rustix::process::Signal;
 use trellis_checker::history::NodeEvent;
 
-use super::{Broken, Incident, Nemesis};
-use crate::arena::{Arena, READY_MAX, name, wait};
+use super::{InjectedFault, Nemesis, OneShotNemesis};
+use crate::cluster::{Cluster, READY_TIMEOUT, node_name, wait_until};
 
 /// How long a stop in good order may take: the drain's own bound and a little.
-const STOP_MAX: Duration = Duration::from_secs(40);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// SIGTERM, an end with exit code 0, and a new start.
-fn restart(arena: &mut Arena, node: usize) -> Result<()> {
-    arena.node(node).signal(Signal::TERM)?;
-    arena.node(node).wait_for_end(STOP_MAX)?;
-    let code = arena.node(node).exit_code();
-    arena.note(node, NodeEvent::Killed);
+fn restart(cluster: &mut Cluster, node: usize) -> Result<()> {
+    cluster.node(node).signal(Signal::TERM)?;
+    cluster.node(node).wait_for_exit(SHUTDOWN_TIMEOUT)?;
+    let code = cluster.node(node).exit_code();
+    cluster.record_event(node, NodeEvent::Killed);
     if code != Some(0) {
-        bail!("{} ended with {code:?} after SIGTERM", name(node));
+        bail!("{} ended with {code:?} after SIGTERM", node_name(node));
     }
-    arena.start(node)
+    cluster.start(node)
 }
 
 /// SIGTERM of the leader.
 #[derive(Debug)]
-pub(super) struct Terminate;
+pub(super) struct TerminateLeader;
 
-impl Incident for Terminate {
-    fn happen(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<Broken> {
-        let leader = arena.leader()?;
-        restart(arena, leader)?;
-        let next = arena.another_leads(leader)?;
-        let seen = format!("{} ended in good order; {} leads", name(leader), name(next));
-        Ok(Broken::new([leader], seen))
+impl OneShotNemesis for TerminateLeader {
+    fn run(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
+        let leader = cluster.wait_for_leader()?;
+        restart(cluster, leader)?;
+        let next = cluster.wait_for_new_leader(leader)?;
+        let observation = format!(
+            "{} ended in good order; {} leads",
+            node_name(leader),
+            node_name(next)
+        );
+        Ok(InjectedFault::new([leader], observation))
     }
 }
 
 /// The admin port's drain, then SIGTERM.
 #[derive(Debug)]
-pub(super) struct Drain;
+pub(super) struct DrainLeader;
 
-impl Incident for Drain {
-    fn happen(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<Broken> {
-        let leader = arena.leader()?;
-        let answer = arena.order(leader, "POST", "/v1/drain", "{}", STOP_MAX)?;
-        if answer.status != 200 {
-            bail!("drain: {} {}", answer.status, answer.body);
+impl OneShotNemesis for DrainLeader {
+    fn run(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
+        let leader = cluster.wait_for_leader()?;
+        let response =
+            cluster.admin_request(leader, "POST", "/v1/drain", "{}", SHUTDOWN_TIMEOUT)?;
+        if response.status != 200 {
+            bail!("drain: {} {}", response.status, response.body);
         }
-        let next = arena.another_leads(leader).context("after the drain")?;
-        if arena.is_ready(leader) {
-            bail!("{} is ready although it was drained", name(leader));
+        let next = cluster
+            .wait_for_new_leader(leader)
+            .context("after the drain")?;
+        if cluster.is_ready(leader) {
+            bail!("{} is ready although it was drained", node_name(leader));
         }
-        restart(arena, leader)?;
-        let seen = format!("{} drained; {} leads", name(leader), name(next));
-        Ok(Broken::new([leader], seen))
+        restart(cluster, leader)?;
+        let observation = format!("{} drained; {} leads", node_name(leader), node_name(next));
+        Ok(InjectedFault::new([leader], observation))
     }
 }
 
 /// Every node, one after the other, each only when the one before is ready again.
 #[derive(Debug)]
-pub(super) struct Rolling;
+pub(super) struct RollingRestart;
 
-impl Incident for Rolling {
-    fn happen(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<Broken> {
-        let members = arena.members().to_vec();
+impl OneShotNemesis for RollingRestart {
+    fn run(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
+        let members = cluster.members().to_vec();
         for node in &members {
-            restart(arena, *node)?;
-            arena.settle(READY_MAX)?;
+            restart(cluster, *node)?;
+            cluster.wait_until_ready(READY_TIMEOUT)?;
         }
-        let seen = format!("{} restarted in good order", members.len());
-        Ok(Broken::new(members, seen))
+        let observation = format!("{} restarted in good order", members.len());
+        Ok(InjectedFault::new(members, observation))
     }
 }
 
 /// A node comes back behind another address; its name follows.
 #[derive(Debug, Default)]
-pub(super) struct Moved {
+pub(super) struct AddressChange {
     node: Option<usize>,
 }
 
-impl Nemesis for Moved {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = arena.follower(random)?;
-        arena.kill(node)?;
-        let before = arena.faces(node);
-        arena.move_peer_address(node)?;
-        let after = arena.faces(node);
+impl Nemesis for AddressChange {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = cluster.random_follower(random)?;
+        cluster.kill(node)?;
+        let old_ips = cluster.peer_ips(node);
+        cluster.move_peer_address(node)?;
+        let new_ips = cluster.peer_ips(node);
         self.node = Some(node);
-        let seen = format!("{}: {before:?}, then {after:?}", name(node));
-        Ok(Broken::new([node], seen))
+        let observation = format!("{}: {old_ips:?}, then {new_ips:?}", node_name(node));
+        Ok(InjectedFault::new([node], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
-        arena.start(node)?;
-        wait(READY_MAX, "it is found at its new address", || {
-            if !arena.is_ready(node) {
-                bail!("{} is not ready", name(node));
+        cluster.start(node)?;
+        wait_until(READY_TIMEOUT, "it is found at its new address", || {
+            if !cluster.is_ready(node) {
+                bail!("{} is not ready", node_name(node));
             }
             Ok(())
         })?;
         // Others must call it, too, and not only be called: with another gone it is a majority.
-        let other = arena.leader()?;
-        if other != node {
-            arena.kill(other)?;
-            arena.another_leads(other)?;
+        let leader = cluster.wait_for_leader()?;
+        if leader != node {
+            cluster.kill(leader)?;
+            cluster.wait_for_new_leader(leader)?;
             thread::sleep(Duration::from_secs(1));
-            arena.start(other)?;
+            cluster.start(leader)?;
         }
         Ok(())
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::from_secs(1)
     }
 }

@@ -2,182 +2,206 @@ use std::{thread, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
 use rand::{RngExt, rngs::StdRng};
-use trellis_testkit::admin::ask;
+use trellis_testkit::admin::http_request;
 
-use super::{Broken, Incident, Nemesis};
-use crate::arena::{Arena, Manner, READY_MAX, name, wait};
+use super::{InjectedFault, Nemesis, OneShotNemesis};
+use crate::cluster::{Cluster, LinkSettings, READY_TIMEOUT, node_name, wait_until};
 
 /// How long making a snapshot and purging the log may take.
-const SAVED_MAX: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Kills a follower and makes all others save and purge what it lacks, so that only a snapshot
 /// can bring it back.
-fn leave_behind(arena: &mut Arena, random: &mut StdRng) -> Result<usize> {
-    let node = arena.follower(random)?;
-    let had = arena.status(node)?["flushed"].as_u64().unwrap_or_default();
-    arena.kill(node)?;
+fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<usize> {
+    let node = cluster.random_follower(random)?;
+    let flushed_index = cluster.status(node)?["flushed"]
+        .as_u64()
+        .unwrap_or_default();
+    cluster.kill(node)?;
     // The others take it for dead, and have gone on without it.
     thread::sleep(Duration::from_secs(3));
-    for other in arena.living() {
-        let answer = arena.order(other, "POST", "/v1/snapshot", "{}", SAVED_MAX)?;
-        if answer.status != 200 {
-            bail!("snapshot: {} {}", answer.status, answer.body);
+    for other in cluster.running_members() {
+        let response =
+            cluster.admin_request(other, "POST", "/v1/snapshot", "{}", SNAPSHOT_TIMEOUT)?;
+        if response.status != 200 {
+            bail!("snapshot: {} {}", response.status, response.body);
         }
     }
-    let living = arena.living();
-    wait(SAVED_MAX, "the log is purged beyond what it has", || {
-        for other in &living {
-            let status = arena.status(*other)?;
-            let purged = status["purged"].as_u64().unwrap_or_default();
-            if purged <= had {
-                bail!("{} has purged up to {purged}; it has {had}", name(*other));
+    let running = cluster.running_members();
+    wait_until(
+        SNAPSHOT_TIMEOUT,
+        "the log is purged beyond what it has",
+        || {
+            for other in &running {
+                let status = cluster.status(*other)?;
+                let purged = status["purged"].as_u64().unwrap_or_default();
+                if purged <= flushed_index {
+                    bail!(
+                        "{} has purged up to {purged}; it has {flushed_index}",
+                        node_name(*other)
+                    );
+                }
             }
-        }
-        Ok(())
-    })?;
+            Ok(())
+        },
+    )?;
     Ok(node)
 }
 
 /// Waits until the node has a snapshot newer than `had`: one was sent to it.
-fn was_sent_one(arena: &mut Arena, node: usize) -> Result<()> {
-    wait(READY_MAX, "it has caught up", || {
-        if !arena.is_ready(node) {
-            bail!("{} is not ready: {:?}", name(node), arena.status(node));
+fn wait_for_snapshot_install(cluster: &mut Cluster, node: usize) -> Result<()> {
+    wait_until(READY_TIMEOUT, "it has caught up", || {
+        if !cluster.is_ready(node) {
+            bail!(
+                "{} is not ready: {:?}",
+                node_name(node),
+                cluster.status(node)
+            );
         }
         Ok(())
     })?;
-    let status = arena.status(node)?;
+    let status = cluster.status(node)?;
     if status["snapshot"].as_u64().unwrap_or_default() == 0 {
-        bail!("{} has caught up without a snapshot: {status}", name(node));
+        bail!(
+            "{} has caught up without a snapshot: {status}",
+            node_name(node)
+        );
     }
     Ok(())
 }
 
 /// A follower that needs a snapshot gets one.
 #[derive(Debug)]
-pub(super) struct Install {
-    frozen: bool,
+pub(super) struct SnapshotInstall {
+    freeze: bool,
     node: Option<usize>,
 }
 
-impl Install {
+impl SnapshotInstall {
     pub(super) fn plain() -> Self {
         Self {
-            frozen: false,
+            freeze: false,
             node: None,
         }
     }
 
-    pub(super) fn frozen() -> Self {
+    pub(super) fn with_freeze() -> Self {
         Self {
-            frozen: true,
+            freeze: true,
             node: None,
         }
     }
 }
 
-impl Nemesis for Install {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = leave_behind(arena, random)?;
+impl Nemesis for SnapshotInstall {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = make_follower_lag(cluster, random)?;
         self.node = Some(node);
-        let seen = format!("the others have purged what {} lacks", name(node));
-        Ok(Broken::new([node], seen))
+        let observation = format!("the others have purged what {} lacks", node_name(node));
+        Ok(InjectedFault::new([node], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<()> {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
-        arena.start(node)?;
-        if self.frozen {
+        cluster.start(node)?;
+        if self.freeze {
             // From its first words on, at any moment of what follows.
             thread::sleep(Duration::from_millis(random.random_range(50..900)));
-            arena.freeze(node)?;
+            cluster.freeze(node)?;
             thread::sleep(Duration::from_secs(4));
-            arena.thaw(node)?;
+            cluster.thaw(node)?;
         }
-        was_sent_one(arena, node)
+        wait_for_snapshot_install(cluster, node)
     }
 
-    fn hold(&self) -> Duration {
+    fn duration(&self) -> Duration {
         Duration::ZERO
     }
 }
 
 /// The same over a narrow link that is cut in the middle.
 #[derive(Debug, Default)]
-pub(super) struct Narrow {
+pub(super) struct ThrottledInstall {
     node: Option<usize>,
 }
 
-impl Nemesis for Narrow {
-    fn begin(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
-        let node = leave_behind(arena, random)?;
-        let others = arena.living();
-        let narrow = Manner {
+impl Nemesis for ThrottledInstall {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = make_follower_lag(cluster, random)?;
+        let others = cluster.running_members();
+        let throttled = LinkSettings {
             bytes_per_second: Some(random.random_range(100_000..400_000)),
-            ..Manner::default()
+            ..LinkSettings::default()
         };
-        let links = arena.links()?;
+        let links = cluster.links()?;
         for other in &others {
-            links.set(node, *other, narrow);
+            links.set(node, *other, throttled);
         }
         self.node = Some(node);
-        arena.start(node)?;
-        let links = arena.links()?;
-        let before: u64 = others.iter().map(|it| links.bytes(node, *it)).sum();
-        let cut = wait(READY_MAX, "much goes to it over the link", || {
-            let bytes: u64 = others.iter().map(|it| links.bytes(node, *it)).sum();
-            if bytes < before + 200_000 {
-                bail!("{} bytes went", bytes - before);
+        cluster.start(node)?;
+        let links = cluster.links()?;
+        let bytes_before: u64 = others.iter().map(|peer| links.bytes(node, *peer)).sum();
+        let streams_reset = wait_until(READY_TIMEOUT, "much goes to it over the link", || {
+            let bytes: u64 = others.iter().map(|peer| links.bytes(node, *peer)).sum();
+            if bytes < bytes_before + 200_000 {
+                bail!("{} bytes went", bytes - bytes_before);
             }
-            Ok(others.iter().map(|it| links.cut(node, *it)).sum::<u64>())
+            Ok(others
+                .iter()
+                .map(|peer| links.reset_streams(node, *peer))
+                .sum::<u64>())
         })?;
-        if cut == 0 {
+        if streams_reset == 0 {
             bail!("there was no stream to cut");
         }
-        let limit = narrow.bytes_per_second.unwrap_or_default();
-        let seen = format!("{}: {limit} bytes a second, {cut} streams cut", name(node));
-        Ok(Broken::new([node], seen))
+        let limit = throttled.bytes_per_second.unwrap_or_default();
+        let observation = format!(
+            "{}: {limit} bytes a second, {streams_reset} streams cut",
+            node_name(node)
+        );
+        Ok(InjectedFault::new([node], observation))
     }
 
-    fn end(&mut self, arena: &mut Arena, _: &mut StdRng) -> Result<()> {
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
-        for other in arena.members().to_vec() {
+        for other in cluster.members().to_vec() {
             if other != node {
-                arena.links()?.set(node, other, Manner::default());
+                cluster.links()?.set(node, other, LinkSettings::default());
             }
         }
-        was_sent_one(arena, node)
+        wait_for_snapshot_install(cluster, node)
     }
 }
 
 /// kill -9 while a snapshot is being made.
 #[derive(Debug)]
-pub(super) struct KillSaving;
+pub(super) struct KillDuringSnapshot;
 
-impl Incident for KillSaving {
-    fn happen(&mut self, arena: &mut Arena, random: &mut StdRng) -> Result<Broken> {
+impl OneShotNemesis for KillDuringSnapshot {
+    fn run(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
         let mut nodes = Vec::new();
         for _ in 0..3 {
-            let node = arena.leader()?;
-            let admin = arena.node(node).launch.admin;
-            let asked = thread::spawn(move || {
-                ask(admin, "POST", "/v1/snapshot", "{}", SAVED_MAX).map(|answer| answer.status)
+            let node = cluster.wait_for_leader()?;
+            let admin = cluster.node(node).launch.admin;
+            let request = thread::spawn(move || {
+                http_request(admin, "POST", "/v1/snapshot", "{}", SNAPSHOT_TIMEOUT)
+                    .map(|response| response.status)
             });
             thread::sleep(Duration::from_millis(random.random_range(0..60)));
-            arena.kill(node)?;
-            let _ = asked.join();
-            arena.start(node)?;
+            cluster.kill(node)?;
+            let _ = request.join();
+            cluster.start(node)?;
             nodes.push(node);
-            arena.leader().context("after a kill")?;
+            cluster.wait_for_leader().context("after a kill")?;
             thread::sleep(Duration::from_millis(500));
         }
-        let seen = format!("{} killed, a snapshot asked for just before", nodes.len());
+        let observation = format!("{} killed, a snapshot asked for just before", nodes.len());
         nodes.sort_unstable();
         nodes.dedup();
-        Ok(Broken::new(nodes, seen))
+        Ok(InjectedFault::new(nodes, observation))
     }
 }

@@ -1,31 +1,31 @@
 //! The fault report, from what runs have written and from nothing else.
 
 mod faults;
-mod read;
-mod scope;
+mod results;
+mod sections;
 
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::Path};
 
 use anyhow::Result;
 use trellis_types::seeded::Bug;
 
-use crate::account::{Account, Word};
+use crate::result::{RunResult, RunVerdict};
 use faults::FAULTS;
-use read::{Disk, Results, Seeded, Sim};
+use results::{DiskResult, Results, SeededBugResult, SimResult};
 
 /// Reads all results in a folder and writes the report.
 ///
 /// # Errors
 ///
 /// A line of results can't be understood, or the report can't be written.
-pub fn write(results: &Path, report: &Path) -> Result<()> {
+pub fn write(results: &Path, report_path: &Path) -> Result<()> {
     let results = Results::read(results)?;
-    fs::write(report, text(&results)?)?;
+    fs::write(report_path, render(&results)?)?;
     Ok(())
 }
 
 /// The report. Deterministic: the same results give the same text.
-fn text(results: &Results) -> Result<String> {
+fn render(results: &Results) -> Result<String> {
     let mut out = String::new();
     write!(
         out,
@@ -35,13 +35,13 @@ fn text(results: &Results) -> Result<String> {
          faults had no effect or too few operations were acknowledged. An outcome is *unknown* if the client got no response.\n\
          `tests/checker/src/invariant.rs` defines the invariants.\n\n"
     )?;
-    runs(&mut out, results)?;
-    table(&mut out, results)?;
-    scope::managed(&mut out, results)?;
-    scope::groups(&mut out, results)?;
-    unsound(&mut out, results)?;
-    disks(&mut out, &results.disks)?;
-    seeded(&mut out, &results.seeded)?;
+    write_runs(&mut out, results)?;
+    write_fault_table(&mut out, results)?;
+    sections::write_managed_queues(&mut out, results)?;
+    sections::write_groups(&mut out, results)?;
+    write_unsound_runs(&mut out, results)?;
+    write_disk_tests(&mut out, &results.disks)?;
+    write_seeded_bugs(&mut out, &results.seeded)?;
     write!(
         out,
         "\n## Reproducing a run\n\n\
@@ -52,7 +52,7 @@ fn text(results: &Results) -> Result<String> {
 }
 
 /// What ran.
-fn runs(out: &mut String, results: &Results) -> Result<()> {
+fn write_runs(out: &mut String, results: &Results) -> Result<()> {
     let chaos = &results.chaos;
     write!(
         out,
@@ -60,96 +60,101 @@ fn runs(out: &mut String, results: &Results) -> Result<()> {
          | suite | runs | sound | broken | rejected | acknowledged | unknown |\n\
          | --- | --- | --- | --- | --- | --- | --- |\n"
     )?;
-    let count = |word| chaos.iter().filter(|it| it.verdict == word).count();
+    let count = |verdict| chaos.iter().filter(|run| run.verdict == verdict).count();
     writeln!(
         out,
         "| chaos: real processes, networks and disks | {} | {} | {} | {} | {} | {} |",
         chaos.len(),
-        count(Word::Sound),
-        count(Word::Broken),
-        count(Word::Rejected),
-        chaos.iter().map(|it| it.acknowledged).sum::<u64>(),
-        chaos.iter().map(|it| it.unknown).sum::<u64>(),
+        count(RunVerdict::Sound),
+        count(RunVerdict::Broken),
+        count(RunVerdict::Rejected),
+        chaos.iter().map(|run| run.acknowledged).sum::<u64>(),
+        chaos.iter().map(|run| run.unknown).sum::<u64>(),
     )?;
     let sims = &results.sims;
-    let sound = sims.iter().filter(|it| it.sound).count();
+    let sound = sims.iter().filter(|run| run.sound).count();
     writeln!(
         out,
         "| simulation: whole nodes, network and disk simulated | {} | {sound} | {} | {} | {} | {} |",
         sims.len(),
-        sims.iter().filter(|it| !it.sound && !it.rejected).count(),
-        sims.iter().filter(|it| it.rejected).count(),
-        sims.iter().map(|it| it.acknowledged).sum::<u64>(),
-        sims.iter().map(|it| it.unknown).sum::<u64>(),
+        sims.iter()
+            .filter(|run| !run.sound && !run.rejected)
+            .count(),
+        sims.iter().filter(|run| run.rejected).count(),
+        sims.iter().map(|run| run.acknowledged).sum::<u64>(),
+        sims.iter().map(|run| run.unknown).sum::<u64>(),
     )?;
     let disks = &results.disks;
-    let count = |word| {
-        let of = disks.iter().filter(|it| it.account.verdict == word);
-        of.count()
+    let count = |verdict| {
+        let matching = disks.iter().filter(|run| run.account.verdict == verdict);
+        matching.count()
     };
     writeln!(
         out,
         "| disk tests: real processes on disks that fail on command | {} | {} | {} | {} | {} | {} |",
         disks.len(),
-        count(Word::Sound),
-        count(Word::Broken),
-        count(Word::Rejected),
-        disks.iter().map(|it| it.account.acknowledged).sum::<u64>(),
-        disks.iter().map(|it| it.account.unknown).sum::<u64>(),
+        count(RunVerdict::Sound),
+        count(RunVerdict::Broken),
+        count(RunVerdict::Rejected),
+        disks
+            .iter()
+            .map(|run| run.account.acknowledged)
+            .sum::<u64>(),
+        disks.iter().map(|run| run.account.unknown).sum::<u64>(),
     )?;
-    let sound: Vec<&Account> = chaos
+    let sound: Vec<&RunResult> = chaos
         .iter()
-        .filter(|it| it.verdict == Word::Sound)
+        .filter(|run| run.verdict == RunVerdict::Sound)
         .collect();
-    let mut rates: Vec<f64> = sound.iter().map(|it| it.rate()).collect();
+    let mut rates: Vec<f64> = sound.iter().map(|run| run.rate()).collect();
     rates.sort_by(f64::total_cmp);
-    if let (Some(least), Some(most)) = (rates.first(), rates.last()) {
+    if let (Some(lowest), Some(highest)) = (rates.first(), rates.last()) {
         write!(
             out,
-            "\nSound chaos runs acknowledged {least:.0} to {most:.0} beanstalkd operations per second while a quorum was available,\n\
+            "\nSound chaos runs acknowledged {lowest:.0} to {highest:.0} beanstalkd operations per second while a quorum was available,\n\
          over {:.0} minutes of load. Invariants checked in each run: {}.\n",
-            sound.iter().map(|it| it.seconds).sum::<f64>() / 60.0,
+            sound.iter().map(|run| run.seconds).sum::<f64>() / 60.0,
             sound[0].invariants.join(", ")
         )?;
     }
-    let mut versions: Vec<&str> = chaos.iter().map(|it| it.version.as_str()).collect();
-    versions.extend(sims.iter().map(|it| it.commit.as_str()));
+    let mut versions: Vec<&str> = chaos.iter().map(|run| run.version.as_str()).collect();
+    versions.extend(sims.iter().map(|run| run.commit.as_str()));
     versions.retain(|version| !version.is_empty());
     versions.sort_unstable();
     versions.dedup();
-    let mut seeds: Vec<u64> = chaos.iter().map(|it| it.seed).collect();
+    let mut seeds: Vec<u64> = chaos.iter().map(|run| run.seed).collect();
     seeds.sort_unstable();
     seeds.dedup();
     writeln!(out, "\nVersions: {}.", versions.join("; "))?;
-    writeln!(out, "Chaos seeds: {}.", listed(&seeds))?;
-    let mut seeds: Vec<u64> = sims.iter().map(|it| it.seed).collect();
+    writeln!(out, "Chaos seeds: {}.", format_ranges(&seeds))?;
+    let mut seeds: Vec<u64> = sims.iter().map(|run| run.seed).collect();
     seeds.sort_unstable();
     seeds.dedup();
     if !seeds.is_empty() {
-        writeln!(out, "Simulation seeds: {}.", listed(&seeds))?;
+        writeln!(out, "Simulation seeds: {}.", format_ranges(&seeds))?;
     }
     Ok(())
 }
 
 /// Numbers, runs of them as `from-to`.
-fn listed(numbers: &[u64]) -> String {
-    let mut parts: Vec<(u64, u64)> = Vec::new();
+fn format_ranges(numbers: &[u64]) -> String {
+    let mut ranges: Vec<(u64, u64)> = Vec::new();
     for number in numbers {
-        match parts.last_mut() {
+        match ranges.last_mut() {
             Some((_, to)) if *to + 1 == *number => *to = *number,
-            _ => parts.push((*number, *number)),
+            _ => ranges.push((*number, *number)),
         }
     }
-    let part = |(from, to): (u64, u64)| match from == to {
+    let format_range = |(from, to): (u64, u64)| match from == to {
         true => from.to_string(),
         false => format!("{from}-{to}"),
     };
-    let parts: Vec<String> = parts.into_iter().map(part).collect();
-    parts.join(", ")
+    let ranges: Vec<String> = ranges.into_iter().map(format_range).collect();
+    ranges.join(", ")
 }
 
 /// One line for each fault of the list.
-fn table(out: &mut String, results: &Results) -> Result<()> {
+fn write_fault_table(out: &mut String, results: &Results) -> Result<()> {
     write!(
         out,
         "\n## Faults\n\n\
@@ -161,24 +166,27 @@ fn table(out: &mut String, results: &Results) -> Result<()> {
          | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n"
     )?;
     for fault in FAULTS {
-        let sound = results.chaos.iter().filter(|it| it.verdict == Word::Sound);
-        let stories: Vec<&Account> = sound.filter(|it| occurs(it, fault.number)).collect();
-        let all = stories
+        let sound = results
+            .chaos
             .iter()
-            .flat_map(|it| &it.faults)
-            .filter(|it| it.fault == fault.number);
-        let (alone, paired): (Vec<_>, Vec<_>) = all.partition(|it| it.with.is_none());
-        let mut gaps: Vec<u64> = alone.iter().map(|it| it.gap_ms).collect();
+            .filter(|item| item.verdict == RunVerdict::Sound);
+        let runs: Vec<&RunResult> = sound.filter(|item| has_fault(item, fault.number)).collect();
+        let occurrences = runs
+            .iter()
+            .flat_map(|item| &item.faults)
+            .filter(|item| item.fault == fault.number);
+        let (alone, paired): (Vec<_>, Vec<_>) = occurrences.partition(|item| item.with.is_none());
+        let mut gaps: Vec<u64> = alone.iter().map(|item| item.gap_ms).collect();
         gaps.sort_unstable();
-        let times = match (fault.number, stories.len(), alone.len(), paired.len()) {
-            (BALANCED, stories @ 1.., ..) => format!("{stories} runs through HAProxy"),
+        let times = match (fault.number, runs.len(), alone.len(), paired.len()) {
+            (LOAD_BALANCER_FAULT, runs @ 1.., ..) => format!("{runs} runs through HAProxy"),
             (_, _, 0, 0) => String::new(),
             (_, _, alone, 0) => alone.to_string(),
             (_, _, alone, paired) => format!("{alone} + {paired}"),
         };
-        let of = |what: fn(&Account) -> u64| match stories.is_empty() {
+        let total = |field: fn(&RunResult) -> u64| match runs.is_empty() {
             true => String::new(),
-            false => stories.iter().map(|it| what(it)).sum::<u64>().to_string(),
+            false => runs.iter().map(|item| field(item)).sum::<u64>().to_string(),
         };
         let gap = match (gaps.get(gaps.len() / 2), gaps.last()) {
             (Some(median), Some(longest)) => format!("{median} / {longest}"),
@@ -187,8 +195,8 @@ fn table(out: &mut String, results: &Results) -> Result<()> {
         let sims: u64 = results
             .sims
             .iter()
-            .filter(|it| it.sound)
-            .filter_map(|it| it.faults.get(&fault.number))
+            .filter(|item| item.sound)
+            .filter_map(|item| item.faults.get(&fault.number))
             .sum();
         let sims = if sims == 0 {
             String::new()
@@ -196,88 +204,99 @@ fn table(out: &mut String, results: &Results) -> Result<()> {
             sims.to_string()
         };
         let mut disks: BTreeMap<&str, usize> = BTreeMap::new();
-        for Disk { account, .. } in &results.disks {
-            let times = account.faults.iter().filter(|it| it.fault == fault.number);
+        for DiskResult { account, .. } in &results.disks {
+            let times = account
+                .faults
+                .iter()
+                .filter(|item| item.fault == fault.number);
             let times = times.count();
-            if account.verdict == Word::Sound && times > 0 {
+            if account.verdict == RunVerdict::Sound && times > 0 {
                 *disks.entry(&account.story).or_default() += times;
             }
         }
         let disks: Vec<String> = disks
             .into_iter()
-            .map(|(story, times)| format!("{story}: {times}"))
+            .map(|(scenario, times)| format!("{scenario}: {times}"))
             .collect();
         let tests = fault.tests.iter().map(|test| format!("`{test}`"));
-        let words = tests.chain(fault.but.map(str::to_owned));
+        let notes = tests.chain(fault.caveat.map(str::to_owned));
         writeln!(
             out,
             "| {} | {} | {times} | {} | {} | {gap} | {sims} | {} | {} |",
             fault.number,
-            fault.what,
-            of(|it| it.acknowledged),
-            of(|it| it.unknown),
+            fault.description,
+            total(|item| item.acknowledged),
+            total(|item| item.unknown),
             disks.join(", "),
-            words.collect::<Vec<_>>().join("; ")
+            notes.collect::<Vec<_>>().join("; ")
         )?;
     }
     Ok(())
 }
 
 /// A load balancer in front is no nemesis but the way of a whole story.
-const BALANCED: u32 = 20;
+const LOAD_BALANCER_FAULT: u32 = 20;
 
-fn occurs(story: &Account, fault: u32) -> bool {
-    story.faults.iter().any(|it| it.fault == fault) || (fault == BALANCED && story.balanced)
+fn has_fault(run: &RunResult, fault: u32) -> bool {
+    run.faults.iter().any(|record| record.fault == fault)
+        || (fault == LOAD_BALANCER_FAULT && run.balanced)
 }
 
 /// What was not sound, with what replays it.
-fn unsound(out: &mut String, results: &Results) -> Result<()> {
-    let chaos = results.chaos.iter().filter(|it| it.verdict != Word::Sound);
-    let chaos = chaos.map(|it| {
-        let word = if it.verdict == Word::Broken {
+fn write_unsound_runs(out: &mut String, results: &Results) -> Result<()> {
+    let chaos = results
+        .chaos
+        .iter()
+        .filter(|run| run.verdict != RunVerdict::Sound);
+    let chaos = chaos.map(|run| {
+        let word = if run.verdict == RunVerdict::Broken {
             "broken"
         } else {
             "rejected"
         };
-        let replay = format!("`{}`", it.replay());
+        let replay = format!("`{}`", run.replay_command());
         (
             word,
             replay,
-            it.version.clone(),
-            it.why.first().cloned().unwrap_or_default(),
+            run.version.clone(),
+            run.why.first().cloned().unwrap_or_default(),
         )
     });
-    let sims = results.sims.iter().filter(|it| !it.sound).map(|it: &Sim| {
-        let word = if it.rejected { "rejected" } else { "broken" };
-        let replay = format!("`make sim SEED={}`", it.seed);
-        (word, replay, it.commit.clone(), it.why.clone())
-    });
-    let all: Vec<_> = chaos.chain(sims).collect();
+    let sims = results
+        .sims
+        .iter()
+        .filter(|run| !run.sound)
+        .map(|run: &SimResult| {
+            let word = if run.rejected { "rejected" } else { "broken" };
+            let replay = format!("`make sim SEED={}`", run.seed);
+            (word, replay, run.commit.clone(), run.why.clone())
+        });
+    let runs: Vec<_> = chaos.chain(sims).collect();
     write!(out, "\n## Broken and rejected runs\n\n")?;
-    if all.is_empty() {
+    if runs.is_empty() {
         writeln!(out, "None.")?;
         return Ok(());
     }
-    for (word, replay, version, why) in all {
+    for (word, replay, version, reason) in runs {
         // A heading alone says nothing.
-        let first = why.lines().next().unwrap_or_default();
-        let why = match first.ends_with(':') {
-            true => why.lines().last().unwrap_or_default(),
-            false => first,
+        let first_line = reason.lines().next().unwrap_or_default();
+        let reason = match first_line.ends_with(':') {
+            true => reason.lines().last().unwrap_or_default(),
+            false => first_line,
         };
         // Where a run had its files is of no use to anybody else.
-        let words = why.split(' ').map(|word| match word.contains("/tmp/") {
+        let words = reason.split(' ').map(|word| match word.contains("/tmp/") {
             true => "…",
             false => word,
         });
-        let why: String = words.collect::<Vec<_>>().join(" ");
-        let why: String = why.chars().take(300).collect();
-        writeln!(out, "- {word}: {replay} at {version}: {why}")?;
+        let reason: String = words.collect::<Vec<_>>().join(" ");
+        let reason: String = reason.chars().take(300).collect();
+        writeln!(out, "- {word}: {replay} at {version}: {reason}")?;
     }
     Ok(())
 }
 
-fn disks(out: &mut String, disks: &[Disk]) -> Result<()> {
+fn write_disk_tests(out: &mut String, disks: &[DiskResult]) -> Result<()> {
     if disks.is_empty() {
         return Ok(());
     }
@@ -289,15 +308,15 @@ fn disks(out: &mut String, disks: &[Disk]) -> Result<()> {
          | test | seed | faults in effect | acknowledged | unknown | longest gap, ms | verdict | figures |\n\
          | --- | --- | --- | --- | --- | --- | --- | --- |\n"
     )?;
-    for Disk {
-        account: it,
+    for DiskResult {
+        account: item,
         figures,
     } in disks
     {
-        let verdict = match it.verdict {
-            Word::Sound => "sound".to_owned(),
-            Word::Broken => format!("broken: {}", it.why.join("; ")),
-            Word::Rejected => format!("rejected: {}", it.why.join("; ")),
+        let verdict = match item.verdict {
+            RunVerdict::Sound => "sound".to_owned(),
+            RunVerdict::Broken => format!("broken: {}", item.why.join("; ")),
+            RunVerdict::Rejected => format!("rejected: {}", item.why.join("; ")),
         };
         // Words that were said are for whoever repeats the story.
         let figures: Vec<_> = figures
@@ -308,24 +327,28 @@ fn disks(out: &mut String, disks: &[Disk]) -> Result<()> {
         writeln!(
             out,
             "| {} | {} | {} | {} | {} | {} | {} | {} |",
-            it.story,
-            it.seed,
-            it.faults.len(),
-            it.acknowledged,
-            it.unknown,
-            it.faults.iter().map(|it| it.gap_ms).max().unwrap_or(0),
-            cell(&verdict),
-            cell(&figures.join(", "))
+            item.story,
+            item.seed,
+            item.faults.len(),
+            item.acknowledged,
+            item.unknown,
+            item.faults
+                .iter()
+                .map(|item| item.gap_ms)
+                .max()
+                .unwrap_or(0),
+            escape_cell(&verdict),
+            escape_cell(&figures.join(", "))
         )?;
     }
     Ok(())
 }
 
-fn seeded(out: &mut String, seeded: &[Seeded]) -> Result<()> {
+fn write_seeded_bugs(out: &mut String, seeded: &[SeededBugResult]) -> Result<()> {
     if seeded.is_empty() {
         return Ok(());
     }
-    let found = seeded.iter().filter(|it| it.found).count();
+    let found = seeded.iter().filter(|result| result.found).count();
     write!(
         out,
         "\n## Seeded bugs\n\n\
@@ -336,40 +359,44 @@ fn seeded(out: &mut String, seeded: &[Seeded]) -> Result<()> {
         seeded.len()
     )?;
     for bug in seeded {
-        let by: Vec<_> = bug
+        let found_by: Vec<_> = bug
             .by
             .iter()
-            .map(|by| format!("{} (`{}`)", by.instrument, by.test))
+            .map(|found_by| format!("{} (`{}`)", found_by.instrument, found_by.test))
             .collect();
-        let after: Vec<_> = bug.by.iter().map(|by| by.seconds.to_string()).collect();
-        let by = match bug.found {
-            true => by.join(", "),
+        let durations: Vec<_> = bug
+            .by
+            .iter()
+            .map(|found_by| found_by.seconds.to_string())
+            .collect();
+        let found_by = match bug.found {
+            true => found_by.join(", "),
             false => format!("not found; tried: {}", bug.tried.join(", ")),
         };
         writeln!(
             out,
             "| {} | {} | {} | {} |",
             bug.seeded_bug,
-            cell(&bug.does),
-            cell(&by),
-            after.join(", ")
+            escape_cell(&bug.does),
+            escape_cell(&found_by),
+            durations.join(", ")
         )?;
     }
     Ok(())
 }
 
 /// Text that does not end its cell.
-fn cell(text: &str) -> String {
+fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::account::Fault;
+    use crate::result::FaultRecord;
 
-    fn account(verdict: Word, gap_ms: u64, with: Option<&str>) -> Account {
-        Account {
+    fn run_result(verdict: RunVerdict, gap_ms: u64, paired_with: Option<&str>) -> RunResult {
+        RunResult {
             instrument: "chaos".to_owned(),
             story: "kills".to_owned(),
             balanced: false,
@@ -384,10 +411,10 @@ mod tests {
             acknowledged: 60_000,
             unknown: 3,
             invariants: vec!["I1".to_owned()],
-            faults: vec![Fault {
+            faults: vec![FaultRecord {
                 fault: 1,
                 kind: "kill-leader".to_owned(),
-                with: with.map(str::to_owned),
+                with: paired_with.map(str::to_owned),
                 seen: String::new(),
                 nodes: Vec::new(),
                 from: 0,
@@ -401,17 +428,17 @@ mod tests {
     }
 
     #[test]
-    fn only_sound_runs_count_and_the_others_are_named() {
+    fn only_sound_runs_are_counted_and_the_others_are_listed() {
         let results = Results {
             chaos: vec![
-                account(Word::Sound, 700, None),
-                account(Word::Sound, 900, None),
-                account(Word::Sound, 9_000, Some("loss")),
-                account(Word::Broken, 50_000, None),
+                run_result(RunVerdict::Sound, 700, None),
+                run_result(RunVerdict::Sound, 900, None),
+                run_result(RunVerdict::Sound, 9_000, Some("loss")),
+                run_result(RunVerdict::Broken, 50_000, None),
             ],
             ..Results::default()
         };
-        let text = text(&results).expect("a report");
+        let text = render(&results).expect("a report");
         let line = text.lines().find(|line| line.starts_with("| 1 |"));
         let line = line.expect("a line for fault 1");
         let cells: Vec<&str> = line.split(" | ").collect();
@@ -428,18 +455,18 @@ mod tests {
 
     #[test]
     fn managed_load_is_summed_by_number_of_groups() {
-        let run = |verdict, groups, queues| Account {
+        let run = |verdict, groups, queues| RunResult {
             groups,
             managed: [("queues".to_owned(), queues)].into(),
-            ..account(verdict, 0, None)
+            ..run_result(verdict, 0, None)
         };
         let chaos = vec![
-            run(Word::Sound, false, 1),
-            run(Word::Sound, false, 2),
-            run(Word::Sound, true, 4),
-            run(Word::Broken, true, 8),
+            run(RunVerdict::Sound, false, 1),
+            run(RunVerdict::Sound, false, 2),
+            run(RunVerdict::Sound, true, 4),
+            run(RunVerdict::Broken, true, 8),
         ];
-        let text = text(&Results {
+        let text = render(&Results {
             chaos,
             ..Results::default()
         })
@@ -449,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_of_seeds_are_short() {
-        assert_eq!(listed(&[1, 2, 3, 7, 9, 10]), "1-3, 7, 9-10");
+    fn consecutive_seeds_are_formatted_as_ranges() {
+        assert_eq!(format_ranges(&[1, 2, 3, 7, 9, 10]), "1-3, 7, 9-10");
     }
 }

@@ -50,7 +50,7 @@ pub struct Cause {
 /// Masks the words of an error that contain a digit or `@`, except the status in a leading `HTTP 503`. A cause is its
 /// own cause.
 pub fn cause_of(error: &str) -> String {
-    let is_joiner = |letter: char| "-_.@+".contains(letter);
+    let is_joiner = |character: char| "-_.@+".contains(character);
     let mut cause = String::with_capacity(error.len());
     for part in error.split_whitespace() {
         if !cause.is_empty() {
@@ -59,10 +59,11 @@ pub fn cause_of(error: &str) -> String {
         let mut rest = part;
         while let Some(first) = rest.chars().next() {
             // Joiners keep a UUID or an address in one word, but not the period that ends a sentence.
-            let is_word = |letter: char| letter.is_ascii_alphanumeric() || is_joiner(letter);
+            let is_word =
+                |character: char| character.is_ascii_alphanumeric() || is_joiner(character);
             let word = match first.is_ascii_alphanumeric() {
                 true => rest
-                    .split(|letter| !is_word(letter))
+                    .split(|character| !is_word(character))
                     .next()
                     .unwrap_or(rest)
                     .trim_end_matches(is_joiner),
@@ -71,7 +72,7 @@ pub fn cause_of(error: &str) -> String {
             let is_status = cause == "HTTP "
                 && word.len() == 3
                 && word.bytes().all(|byte| byte.is_ascii_digit());
-            let is_variable = word.contains(|letter: char| letter.is_ascii_digit())
+            let is_variable = word.contains(|character: char| character.is_ascii_digit())
                 || (word.len() > 1 && word.contains('@'));
             match word {
                 _ if is_variable && !is_status => cause.push('#'),

@@ -193,7 +193,10 @@ pub enum SettleStatus {
 
 impl Settled {
     /// Pairs leases with their results.
-    pub fn new(leases: impl Iterator<Item = LeaseId>, settled: Vec<managed::Settled>) -> Self {
+    pub fn new(
+        leases: impl Iterator<Item = LeaseId>,
+        settled: Vec<managed::SettleOutcome>,
+    ) -> Self {
         let leases = leases.map(|lease| lease.to_string());
         let results = leases
             .zip(settled.into_iter().map(SettleResult::from))
@@ -202,13 +205,13 @@ impl Settled {
     }
 }
 
-impl From<managed::Settled> for SettleResult {
-    fn from(settled: managed::Settled) -> Self {
+impl From<managed::SettleOutcome> for SettleResult {
+    fn from(settled: managed::SettleOutcome) -> Self {
         let (status, late, attempt) = match settled {
-            managed::Settled::Done => (SettleStatus::Done, None, None),
-            managed::Settled::Late => (SettleStatus::Done, Some(true), None),
-            managed::Settled::Stale(attempt) => (SettleStatus::Stale, None, Some(attempt)),
-            managed::Settled::Unknown => (SettleStatus::Unknown, None, None),
+            managed::SettleOutcome::Applied => (SettleStatus::Done, None, None),
+            managed::SettleOutcome::Late => (SettleStatus::Done, Some(true), None),
+            managed::SettleOutcome::Stale(attempt) => (SettleStatus::Stale, None, Some(attempt)),
+            managed::SettleOutcome::Unknown => (SettleStatus::Unknown, None, None),
         };
         Self {
             status,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
-use trellis_queue::managed::Refusal;
+use trellis_queue::managed::QueueError;
 use trellis_types::limits;
 use utoipa::ToSchema;
 
@@ -161,7 +161,7 @@ impl Code {
     }
 
     /// Whether the cluster failed to reply, so that a retry may succeed.
-    pub fn is_unanswered(self) -> bool {
+    pub fn is_cluster_unavailable(self) -> bool {
         matches!(self, Self::NoMajority | Self::OutcomeUnknown)
     }
 
@@ -304,66 +304,66 @@ impl fmt::Display for Problem {
 
 impl std::error::Error for Problem {}
 
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Self {
-        let (code, detail) = match refusal {
-            Refusal::NoQueue => {
+impl From<QueueError> for Problem {
+    fn from(error: QueueError) -> Self {
+        let (code, detail) = match error {
+            QueueError::NoQueue => {
                 let detail = format!("the queue does not exist{CREATE_HINT}NAME creates it");
                 return Self::new(Code::QueueNotFound, detail);
             }
-            Refusal::Conflict(0) => (Code::Conflict, "the resource does not exist"),
-            Refusal::Conflict(version) => {
+            QueueError::Conflict(0) => (Code::Conflict, "the resource does not exist"),
+            QueueError::Conflict(version) => {
                 let detail = format!(
                     "the resource already exists with version {version}: read it again before changing it"
                 );
                 return Self::new(Code::Conflict, detail);
             }
-            Refusal::NoDeadLetterQueue => {
+            QueueError::NoDeadLetterQueue => {
                 let detail = "the dead-letter queue does not exist: create it first";
                 return Self::new(Code::QueueNotFound, detail).with_field("dead_letter_queue");
             }
-            Refusal::DeadLetterLoop => {
+            QueueError::DeadLetterLoop => {
                 let detail = "the dead-letter queues would form a loop";
                 return Self::new(Code::DeadLetterLoop, detail).with_field("dead_letter_queue");
             }
-            Refusal::NotEmpty => (
+            QueueError::NotEmpty => (
                 Code::NotEmpty,
                 "the queue is not empty: delete its messages first, or pass a selection of them in ?selection=",
             ),
-            Refusal::InUse => (
+            QueueError::InUse => (
                 Code::InUse,
                 "the queue is the dead-letter queue of another queue: change that setting first",
             ),
-            Refusal::Deleting => (Code::QueueClosed, "the queue is being deleted"),
-            Refusal::TooMany => (
+            QueueError::Deleting => (Code::QueueClosed, "the queue is being deleted"),
+            QueueError::TooMany => (
                 Code::MemoryFull,
                 "the cluster has reached its limit of queues, tubes or documents: delete some",
             ),
-            Refusal::QueueFull => (
+            QueueError::QueueFull => (
                 Code::QueueFull,
                 "the queue has reached max_messages or max_bytes",
             ),
-            Refusal::Closed => (
+            QueueError::Closed => (
                 Code::QueueClosed,
                 "the queue does not accept messages (`closed`)",
             ),
-            Refusal::OperationsLimit => (
+            QueueError::OperationsLimit => (
                 Code::OpsLimit,
                 "the ops_per_day quota is exhausted; sends are refused until tomorrow, and other operations continue",
             ),
-            Refusal::MemoryFull => (
+            QueueError::MemoryFull => (
                 Code::MemoryFull,
                 "the cluster's memory is full: process or delete messages, or give the nodes more memory",
             ),
-            Refusal::StorageLow => (
+            QueueError::StorageLow => (
                 Code::StorageLow,
                 "disk space or memory is exhausted (`trellis status` says which): process or delete messages, or add capacity",
             ),
-            Refusal::Elsewhere => (
+            QueueError::WrongGroup => (
                 Code::QueueNotFound,
                 "the queue's name is being assigned to another group (see `trellis group list`): try again",
             ),
-            Refusal::KeyReused => (
+            QueueError::KeyReused => (
                 Code::KeyReused,
                 "the key was used for a different request: use a new key for each distinct request",
             ),

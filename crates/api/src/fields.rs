@@ -117,7 +117,7 @@ pub fn message_uuid(cluster: u64, job: JobId) -> String {
     )
 }
 
-fn job_of_uuid(id: &str) -> Option<JobId> {
+fn job_from_uuid(id: &str) -> Option<JobId> {
     let (high, low) = id
         .get(18..)
         .filter(|_| id.len() == 36)?
@@ -130,7 +130,7 @@ fn job_of_uuid(id: &str) -> Option<JobId> {
 
 /// Parses a message ID, with or without its `msg_` prefix, or in the form of [`message_uuid`].
 pub fn parse_id(field: &str, id: &str) -> Result<JobId, Problem> {
-    if let Some(job) = job_of_uuid(id) {
+    if let Some(job) = job_from_uuid(id) {
         return Ok(job);
     }
     let number = id.strip_prefix("msg_").unwrap_or(id);
@@ -149,7 +149,7 @@ pub fn parse_queue(field: &str, name: &str) -> Result<TubeName, Problem> {
 }
 
 /// Checks the range of a number.
-pub fn within<N: PartialOrd + std::fmt::Display>(
+pub fn check_range<N: PartialOrd + std::fmt::Display>(
     field: &str,
     value: N,
     allowed: RangeInclusive<N>,
@@ -214,10 +214,10 @@ impl<'de, N: TryFrom<u64>> Deserialize<'de> for Integer<N> {
         };
         let number = serde_json::Number::deserialize(value)?;
         // From 2^53, a float does not identify a single integer.
-        let float = number
-            .as_f64()
-            .filter(|it| it.fract() == 0.0 && (0.0..9_007_199_254_740_992.0).contains(it));
-        let integer = number.as_u64().or(float.map(|it| it as u64));
+        let float = number.as_f64().filter(|candidate| {
+            candidate.fract() == 0.0 && (0.0..9_007_199_254_740_992.0).contains(candidate)
+        });
+        let integer = number.as_u64().or(float.map(|candidate| candidate as u64));
         let integer = integer.and_then(|integer| N::try_from(integer).ok());
         integer.map(Self).ok_or_else(|| invalid(&number))
     }
@@ -231,7 +231,7 @@ mod tests {
     fn the_prefix_of_a_message_id_is_optional() {
         assert_eq!(parse_id("id", "msg_41").expect("an id"), JobId(41));
         assert_eq!(parse_id("id", "41").expect("an id"), JobId(41));
-        for wrong in [
+        for invalid in [
             "",
             "msg_",
             "msg_-1",
@@ -239,17 +239,17 @@ mod tests {
             "job_1",
             "99999999999999999999999",
         ] {
-            assert!(parse_id("id", wrong).is_err(), "{wrong}");
+            assert!(parse_id("id", invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
     fn integers_may_be_written_as_floats() {
-        let read = |text| serde_json::from_str::<Integer<u32>>(text).map(|Integer(number)| number);
-        assert_eq!(read("5").expect("a number"), 5);
-        assert_eq!(read("5.0").expect("a number"), 5);
+        let parse = |text| serde_json::from_str::<Integer<u32>>(text).map(|Integer(number)| number);
+        assert_eq!(parse("5").expect("a number"), 5);
+        assert_eq!(parse("5.0").expect("a number"), 5);
         assert!(serde_json::from_str::<Integer<u64>>("9007199254740991.0").is_ok());
-        for wrong in [
+        for invalid in [
             "5.5",
             "-1",
             "-0.5",
@@ -259,7 +259,7 @@ mod tests {
             "null",
             "true",
         ] {
-            assert!(read(wrong).is_err(), "{wrong}");
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
     }
 
@@ -267,7 +267,7 @@ mod tests {
     fn a_lease_id_has_one_spelling() {
         let lease = LeaseId::parse("ack", "41.1").expect("a lease");
         assert_eq!((lease.job, lease.attempt), (JobId(41), 1));
-        for wrong in [
+        for invalid in [
             "41",
             "41.0",
             "41.",
@@ -278,7 +278,7 @@ mod tests {
             "msg_41.1",
             "41.5000000000",
         ] {
-            assert!(LeaseId::parse("ack", wrong).is_err(), "{wrong}");
+            assert!(LeaseId::parse("ack", invalid).is_err(), "{invalid}");
         }
     }
 }

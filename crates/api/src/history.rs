@@ -172,25 +172,25 @@ pub struct SearchQuery {
 impl SearchQuery {
     /// Whether messages in this state are searched.
     pub fn includes(&self, state: MessageState) -> bool {
-        !self.only_finished && self.list.state.is_none_or(|only| only == state)
+        !self.only_finished && self.list.state.is_none_or(|wanted| wanted == state)
     }
 }
 
 impl QueryParams for SearchQuery {
     fn encode(&self) -> String {
-        let own = (
+        let search_params = (
             ("id", self.id.map(message_id)),
             ("text", &self.text),
             ("state", self.only_finished.then_some("finished")),
         );
-        let own = serde_urlencoded::to_string(own).unwrap_or_default();
-        let parts = [own, self.list.encode()].into_iter();
+        let search_params = serde_urlencoded::to_string(search_params).unwrap_or_default();
+        let parts = [search_params, self.list.encode()].into_iter();
         let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
         parts.join("&")
     }
 
     fn decode(query: &str) -> Result<Self, Problem> {
-        let (mut search, mut shared) = (Self::default(), Vec::new());
+        let (mut search, mut list_params) = (Self::default(), Vec::new());
         let mut state = None;
         for (name, value) in Vec::<(String, String)>::decode(query)? {
             match name.as_str() {
@@ -200,10 +200,10 @@ impl QueryParams for SearchQuery {
                     search.text = Some(value);
                 }
                 "state" => state = Some(value),
-                _ => shared.push((name, value)),
+                _ => list_params.push((name, value)),
             }
         }
-        search.list = MessageQuery::decode(&shared.encode())?;
+        search.list = MessageQuery::decode(&list_params.encode())?;
         match state.as_deref() {
             None => {}
             Some("finished") => search.only_finished = true,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use trellis_queue::managed::{Phase, Reason};
+use trellis_queue::managed::{DeadLetterReason, Phase};
 use trellis_types::GroupId;
 use utoipa::{IntoParams, ToSchema};
 
@@ -211,11 +211,11 @@ pub enum DeathReason {
     Rejected,
 }
 
-impl From<Reason> for DeathReason {
-    fn from(reason: Reason) -> Self {
+impl From<DeadLetterReason> for DeathReason {
+    fn from(reason: DeadLetterReason) -> Self {
         match reason {
-            Reason::Retries => Self::Attempts,
-            Reason::Rejected => Self::Rejected,
+            DeadLetterReason::RetriesExhausted => Self::Attempts,
+            DeadLetterReason::Rejected => Self::Rejected,
         }
     }
 }
@@ -274,7 +274,7 @@ pub struct InFlight {
 mod tests {
     use super::*;
 
-    fn shown(body: &'static [u8]) -> String {
+    fn to_json(body: &'static [u8]) -> String {
         let mut message = Message::default();
         message.set_body(body, Encoding::Auto);
         serde_json::to_string(&message).expect("JSON")
@@ -283,10 +283,10 @@ mod tests {
     #[test]
     fn json_is_preserved_and_other_bodies_use_base64() {
         let exact = r#"{"n": 123456789012345678901234567890, "a":  [1.10]}"#;
-        assert!(shown(exact.as_bytes()).contains(&format!(r#""body":{exact}"#)));
-        assert!(shown(b"null").contains(r#""body":null"#));
-        assert!(shown(b"hello").contains(r#""body_base64":"aGVsbG8=""#));
-        assert!(shown(b"\"\xff\"").contains("body_base64"));
-        assert!(shown(b"").contains(r#""body_base64":"""#));
+        assert!(to_json(exact.as_bytes()).contains(&format!(r#""body":{exact}"#)));
+        assert!(to_json(b"null").contains(r#""body":null"#));
+        assert!(to_json(b"hello").contains(r#""body_base64":"aGVsbG8=""#));
+        assert!(to_json(b"\"\xff\"").contains("body_base64"));
+        assert!(to_json(b"").contains(r#""body_base64":"""#));
     }
 }

@@ -142,7 +142,10 @@ pub(crate) struct WorkerName {
 }
 
 /// Adds what utoipa cannot derive, and rewrites what client generators misread.
-pub(crate) fn complete<'a>(mut document: Value, routes: impl Iterator<Item = &'a Route>) -> Value {
+pub(crate) fn complete_document<'a>(
+    mut document: Value,
+    routes: impl Iterator<Item = &'a Route>,
+) -> Value {
     document["components"]["securitySchemes"] = json!({"bearer": {"type": "http", "scheme": "bearer", "description": "A token from `trellis token create`"}});
     // The empty alternative stands for a port that requires no token.
     document["security"] = json!([{"bearer": []}, {}]);
@@ -151,13 +154,15 @@ pub(crate) fn complete<'a>(mut document: Value, routes: impl Iterator<Item = &'a
         if route.is_conditional
             && let Some(Value::Array(parameters)) = operation.get_mut("parameters")
         {
-            parameters.extend(conditions());
+            parameters.extend(precondition_headers());
         }
         // An optional body may be omitted or `null`. Generators fail on the union with which utoipa says so, and on a
         // nullable component, but ignore a type next to a reference. The component's own type would exclude `null`.
         if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
             && let Some(Value::Array(alternatives)) = schema.get("oneOf")
-            && let Some(object) = alternatives.iter().find(|it| it.get("$ref").is_some())
+            && let Some(object) = alternatives
+                .iter()
+                .find(|alternative| alternative.get("$ref").is_some())
         {
             let reference = object["$ref"].as_str().unwrap_or_default().to_owned();
             *schema = json!({"$ref": reference, "type": ["object", "null"]});
@@ -168,13 +173,13 @@ pub(crate) fn complete<'a>(mut document: Value, routes: impl Iterator<Item = &'a
             }
         }
     }
-    constrain(&mut document["components"]["schemas"]);
+    add_constraints(&mut document["components"]["schemas"]);
     widen_integers(&mut document);
     document
 }
 
 /// Rules between fields are written with `if`, because generators would turn `anyOf` into separate types.
-fn constrain(schemas: &mut Value) {
+fn add_constraints(schemas: &mut Value) {
     let message = &mut schemas["NewMessage"];
     message["if"] = json!({"required": ["body_base64"]});
     message["else"] = json!({"required": ["body"]});
@@ -193,7 +198,7 @@ fn constrain(schemas: &mut Value) {
     schemas["ProposedChange"]["properties"]["settings"]["type"] = json!("object");
 }
 
-fn conditions() -> [Value; 2] {
+fn precondition_headers() -> [Value; 2] {
     [
         json!({
             "name": "If-Match", "in": "header", "required": false,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Serialize, de::DeserializeOwned};
-use trellis_queue::managed::Refusal;
+use trellis_queue::managed::QueueError;
 use trellis_types::TubeName;
 
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Everything except the unreserved characters of RFC 3986.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+const PERCENT_ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -149,7 +149,8 @@ impl<O: Operation> Request<O> {
             .path
             .split('/')
             .map(|segment| match segment.starts_with('{') {
-                true => utf8_percent_encode(values.next().unwrap_or_default(), ESCAPED).to_string(),
+                true => utf8_percent_encode(values.next().unwrap_or_default(), PERCENT_ENCODED)
+                    .to_string(),
                 false => segment.to_owned(),
             });
         let mut target = segments.collect::<Vec<_>>().join("/");
@@ -293,7 +294,7 @@ impl Precondition {
             Self::None => Ok(()),
             Self::Exists if version != 0 => Ok(()),
             Self::Version(expected) if expected == version => Ok(()),
-            _ => Err(Refusal::Conflict(version).into()),
+            _ => Err(QueueError::Conflict(version).into()),
         }
     }
 
@@ -311,10 +312,10 @@ impl Precondition {
     }
 
     fn decode(headers: &HeaderMap) -> Result<Self, Problem> {
-        if let Some(none) = headers.get(header::IF_NONE_MATCH) {
+        if let Some(if_none_match) = headers.get(header::IF_NONE_MATCH) {
             let detail =
                 "If-None-Match supports only *, which creates the resource if it does not exist";
-            return match none.as_bytes() {
+            return match if_none_match.as_bytes() {
                 b"*" => Ok(Self::Version(0)),
                 _ => Err(Problem::malformed("If-None-Match", detail)),
             };

@@ -18,7 +18,7 @@ use crate::{
     messages::{BodyFormat, InFlight, InFlightQuery, Message, Messages},
     openapi::{
         Failure, IdempotencyKey, MessagePage, MessageParams, MessagePath, QueuePath, SchedulePath,
-        SearchParams, StateParam, TokenPath, WorkerName, complete,
+        SearchParams, StateParam, TokenPath, WorkerName, complete_document,
     },
     operation::{Operation, Placement, Route, Scope},
     queues::{DeleteQuery, Pause, Preview, ProposedChange, Queue, QueueQuery, Queues},
@@ -502,7 +502,7 @@ routes! {
 
 /// The OpenAPI document.
 pub fn openapi() -> serde_json::Value {
-    complete(
+    complete_document(
         serde_json::json!(Document::openapi()),
         ROUTES.iter().map(|(_, route)| route),
     )

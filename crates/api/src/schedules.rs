@@ -24,13 +24,13 @@ impl PathParams for ScheduleName {
     fn decode(params: &Params<'_>) -> Result<Self, Problem> {
         let name = params.get("schedule")?;
         // Any schedule may later get a URL, and with it a queue of its own.
-        own_queue(&name)?;
+        schedule_queue_name(&name)?;
         Ok(Self(name))
     }
 }
 
 /// The queue of a schedule that sends to a URL.
-pub fn own_queue(name: &str) -> Result<TubeName, Problem> {
+pub fn schedule_queue_name(name: &str) -> Result<TubeName, Problem> {
     let queue = TubeName::parse(format!("{SCHEDULE_QUEUE_PREFIX}{name}").as_bytes());
     let max = limits::TUBE_NAME_BYTES_MAX - SCHEDULE_QUEUE_PREFIX.len();
     let detail = match queue {

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::{
     causes::cause_of,
     error::Problem,
-    fields::{integer, present, within},
+    fields::{check_range, integer, present},
     messages::{DeathReason, Encoding, MessageState},
     operation::QueryParams,
 };
@@ -75,7 +75,7 @@ pub(crate) struct FilterSchema {
 
 impl Filter {
     /// Adds a query parameter. Returns false if it is not a filter parameter.
-    pub fn add(&mut self, name: &str, value: &str) -> Result<bool, Problem> {
+    pub fn add_param(&mut self, name: &str, value: &str) -> Result<bool, Problem> {
         match name {
             "key" => self.key = Some(value.to_owned()),
             "error" => self.error = Some(value.to_owned()),
@@ -110,7 +110,7 @@ impl Filter {
     /// Validates and normalizes the filter.
     pub fn check(mut self) -> Result<Self, Problem> {
         for (name, value) in std::mem::take(&mut self.flat_labels) {
-            if !self.add(&name, &value)? {
+            if !self.add_param(&name, &value)? {
                 let detail = format!(
                     "unknown filter field {name:?}; expected key, labels, label.NAME, reason, error, cause or older_s"
                 );
@@ -118,13 +118,13 @@ impl Filter {
             }
         }
         if let Some(age) = self.older_s {
-            within("older_s", age, 0..=AGE_SECONDS_MAX)?;
+            check_range("older_s", age, 0..=AGE_SECONDS_MAX)?;
         }
         // An empty text, as from an unset shell variable, must not select everything.
         for (field, text) in [("error", &self.error), ("cause", &self.cause)] {
             if let Some(text) = text {
                 let name = format!("the length of {field}");
-                within(&name, text.chars().count(), 1..=limits::ERROR_BYTES_MAX)
+                check_range(&name, text.chars().count(), 1..=limits::ERROR_BYTES_MAX)
                     .map_err(|problem| problem.with_field(field))?;
             }
         }
@@ -138,19 +138,19 @@ impl Filter {
 
     /// Whether a message meets all conditions.
     pub fn matches(&self, message: &MessageView, now: Timestamp) -> bool {
-        let has = |(name, value): (&String, &String)| {
+        let has_label = |(name, value): (&String, &String)| {
             let mut labels = message.labels.iter();
             labels.any(|(other_name, other_value)| other_name == name && other_value == value)
         };
         let reason = message
-            .death
+            .dead_letter
             .as_ref()
-            .map(|death| DeathReason::from(death.reason));
+            .map(|dead_letter| DeathReason::from(dead_letter.reason));
         let age = now.seconds_since(message.created);
         self.key.is_none() | (self.key == message.key)
             && self.reason.is_none() | (self.reason == reason)
             && self.older_s.is_none_or(|min| age >= min)
-            && self.labels.iter().all(has)
+            && self.labels.iter().all(has_label)
             && self
                 .error
                 .as_ref()
@@ -205,10 +205,10 @@ impl MessageQuery {
                     let limit = value
                         .parse()
                         .map_err(|_| Problem::malformed("limit", detail))?;
-                    query.limit = Some(within("limit", limit, 1..=PAGE_SIZE_MAX)?);
+                    query.limit = Some(check_range("limit", limit, 1..=PAGE_SIZE_MAX)?);
                 }
                 name => {
-                    if !query.filter.add(name, value)? {
+                    if !query.filter.add_param(name, value)? {
                         let detail = format!("unknown parameter {name:?}");
                         return Err(Problem::malformed(name, detail));
                     }
@@ -235,7 +235,7 @@ impl QueryParams for MessageQuery {
             .map(|(name, value)| (format!("label.{name}"), value))
             .collect();
         // Earlier releases refuse `encoding` here.
-        let encoding = Some(encoding).filter(|it| !it.is_auto());
+        let encoding = Some(encoding).filter(|requested| !requested.is_auto());
         let named = (
             ("state", state),
             ("key", &filter.key),
@@ -291,11 +291,11 @@ mod tests {
 
     #[test]
     fn labels_may_be_flat_or_nested() {
-        let read = |text| serde_json::from_str::<Filter>(text).expect("JSON").check();
-        let flat = read(r#"{"label.kind": "welcome", "reason": "attempts"}"#).expect("a filter");
-        let nested = read(r#"{"labels": {"kind": "welcome"}, "reason": "attempts"}"#);
+        let parse = |text| serde_json::from_str::<Filter>(text).expect("JSON").check();
+        let flat = parse(r#"{"label.kind": "welcome", "reason": "attempts"}"#).expect("a filter");
+        let nested = parse(r#"{"labels": {"kind": "welcome"}, "reason": "attempts"}"#);
         assert_eq!(flat, nested.expect("a filter"));
-        assert!(!flat.is_empty() && read("{}").expect("a filter").is_empty());
-        assert!(read(r#"{"lable.kind": "welcome"}"#).is_err());
+        assert!(!flat.is_empty() && parse("{}").expect("a filter").is_empty());
+        assert!(parse(r#"{"lable.kind": "welcome"}"#).is_err());
     }
 }

@@ -8,21 +8,21 @@ use utoipa::ToSchema;
 
 use crate::{
     error::Problem,
-    fields::{integer, nullable_integer, parse_queue, present, within},
+    fields::{check_range, integer, nullable_integer, parse_queue, present},
     sqs::SqsSettings,
 };
 
 /// The longest delay or timeout, in seconds.
-const HALF_DAY: u32 = 43_200;
+const DURATION_SECONDS_MAX: u32 = 43_200;
 /// The longest retention, in seconds: ten years.
-const AGE_MAX: u32 = 315_360_000;
+const RETENTION_SECONDS_MAX: u32 = 315_360_000;
 /// The largest integer that all JSON parsers represent exactly.
 const JSON_INTEGER_MAX: u64 = (1 << 53) - 1;
 /// The smallest size limit of a history.
 const HISTORY_BYTES_MIN: u64 = 65_536;
 
 /// The most deliveries per interval or burst.
-const STARTS_MAX: u32 = 1_000_000;
+const RATE_DELIVERIES_MAX: u32 = 1_000_000;
 
 /// All settings of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -337,7 +337,7 @@ fn one() -> u32 {
 
 impl ChangedSettings {
     /// Validates the changes and applies them to a policy.
-    pub fn apply(&self, to: &Policy) -> Result<Policy, Problem> {
+    pub fn apply(&self, base: &Policy) -> Result<Policy, Problem> {
         // No `..`: a new setting must not compile until it is handled here.
         let Self {
             max_retries,
@@ -360,48 +360,58 @@ impl ChangedSettings {
         } = self.clone();
         // These are not part of the policy.
         sqs.unwrap_or_default().check_ranges()?;
-        let mut policy = to.clone();
+        let mut policy = base.clone();
         if let Some(max) = max_retries {
-            policy.max_retries = optional("max_retries", max, 0, 1_000)?;
+            policy.max_retries = check_optional_range("max_retries", max, 0, 1_000)?;
         }
         if let Some(delay) = retry_delay_s {
-            policy.retry_delay = Seconds(within("retry_delay_s", delay, 0..=HALF_DAY)?);
+            policy.retry_delay = Seconds(check_range(
+                "retry_delay_s",
+                delay,
+                0..=DURATION_SECONDS_MAX,
+            )?);
         }
         if let Some(delay) = retry_delay_max_s {
-            policy.retry_delay_max = Seconds(within("retry_delay_max_s", delay, 0..=HALF_DAY)?);
+            policy.retry_delay_max = Seconds(check_range(
+                "retry_delay_max_s",
+                delay,
+                0..=DURATION_SECONDS_MAX,
+            )?);
         }
         if let Some(name) = dead_letter_queue {
             let name = name.as_deref();
             let parsed = name.map(|name| parse_queue("dead_letter_queue", name));
             policy.dead_letter_queue = parsed.transpose()?;
         }
-        if let Some(end) = exhausted {
-            policy.exhausted = Some(match end {
-                Exhausted::Bury => managed::Exhausted::Bury,
-                Exhausted::Drop => managed::Exhausted::Drop,
+        if let Some(action) = exhausted {
+            policy.exhausted = Some(match action {
+                Exhausted::Bury => managed::ExhaustedAction::Bury,
+                Exhausted::Drop => managed::ExhaustedAction::Drop,
             });
         }
         if let Some(timeout) = processing_timeout_s {
-            let timeout = within("processing_timeout_s", timeout, 1..=HALF_DAY)?;
+            let timeout = check_range("processing_timeout_s", timeout, 1..=DURATION_SECONDS_MAX)?;
             policy.processing_timeout = Seconds(timeout);
         }
         if let Some(age) = retention_s {
-            policy.retention = optional("retention_s", age, 1, AGE_MAX)?.map(Seconds);
+            policy.retention =
+                check_optional_range("retention_s", age, 1, RETENTION_SECONDS_MAX)?.map(Seconds);
         }
         if let Some(max) = max_messages {
-            policy.messages_max = optional("max_messages", max, 1, JSON_INTEGER_MAX)?;
+            policy.messages_max = check_optional_range("max_messages", max, 1, JSON_INTEGER_MAX)?;
         }
         if let Some(max) = max_bytes {
-            policy.bytes_max = optional("max_bytes", max, 1, JSON_INTEGER_MAX)?;
+            policy.bytes_max = check_optional_range("max_bytes", max, 1, JSON_INTEGER_MAX)?;
         }
         if let Some(max) = ops_per_day {
-            policy.operations_per_day = optional("ops_per_day", max, 1, JSON_INTEGER_MAX)?;
+            policy.operations_per_day =
+                check_optional_range("ops_per_day", max, 1, JSON_INTEGER_MAX)?;
         }
         if let Some(max) = concurrency {
-            policy.concurrency = optional("concurrency", max, 1, u32::MAX)?;
+            policy.concurrency = check_optional_range("concurrency", max, 1, u32::MAX)?;
         }
         if let Some(rate) = rate {
-            policy.rate = rate.map(Rate::check).transpose()?;
+            policy.rate = rate.map(Rate::into_policy_rate).transpose()?;
         }
         if let Some(ChangedPerKey {
             concurrency,
@@ -411,44 +421,46 @@ impl ChangedSettings {
         {
             let per_key = &mut policy.per_key;
             if let Some(max) = concurrency {
-                per_key.concurrency = optional("per_key.concurrency", max, 1, u32::MAX)?;
+                per_key.concurrency =
+                    check_optional_range("per_key.concurrency", max, 1, u32::MAX)?;
             }
             per_key.ordered = ordered.unwrap_or(per_key.ordered);
             per_key.fair = fair.unwrap_or(per_key.fair);
         }
         if let Some(age) = history_s {
-            policy.history = optional("history_s", age, 1, AGE_MAX)?.map(Seconds);
+            policy.history =
+                check_optional_range("history_s", age, 1, RETENTION_SECONDS_MAX)?.map(Seconds);
         }
         if let Some(max) = history_bytes {
             policy.history_bytes =
-                optional("history_bytes", max, HISTORY_BYTES_MIN, JSON_INTEGER_MAX)?;
+                check_optional_range("history_bytes", max, HISTORY_BYTES_MIN, JSON_INTEGER_MAX)?;
         }
         policy.closed = closed.unwrap_or(policy.closed);
         Ok(policy)
     }
 }
 
-fn optional<N: PartialOrd + std::fmt::Display>(
+fn check_optional_range<N: PartialOrd + std::fmt::Display>(
     field: &str,
-    found: Option<N>,
+    value: Option<N>,
     min: N,
     max: N,
 ) -> Result<Option<N>, Problem> {
-    found
-        .map(|found| within(field, found, min..=max))
+    value
+        .map(|value| check_range(field, value, min..=max))
         .transpose()
 }
 
 impl Rate {
-    fn check(self) -> Result<managed::Rate, Problem> {
-        let starts = within("rate.starts", self.starts, 1..=STARTS_MAX)?;
-        let per = within("rate.per_s", self.per_s, 1..=86_400)?;
+    fn into_policy_rate(self) -> Result<managed::Rate, Problem> {
+        let deliveries = check_range("rate.starts", self.starts, 1..=RATE_DELIVERIES_MAX)?;
+        let per = check_range("rate.per_s", self.per_s, 1..=86_400)?;
         // An empty bucket is refilled after 100 ms, and tokens beyond the burst are lost.
-        let burst = self.burst.unwrap_or(starts.div_ceil(per * 5));
+        let burst = self.burst.unwrap_or(deliveries.div_ceil(per * 5));
         Ok(managed::Rate {
-            starts,
+            deliveries,
             per: Seconds(per),
-            burst: within("rate.burst", burst, 1..=STARTS_MAX)?,
+            burst: check_range("rate.burst", burst, 1..=RATE_DELIVERIES_MAX)?,
         })
     }
 }
@@ -480,8 +492,8 @@ impl From<&Policy> for Settings {
             retry_delay_max_s: retry_delay_max.0,
             dead_letter_queue: dead_letter_queue.as_ref().map(ToString::to_string),
             exhausted: match exhausted {
-                Some(managed::Exhausted::Drop) => Exhausted::Drop,
-                Some(managed::Exhausted::Bury) | None => Exhausted::Bury,
+                Some(managed::ExhaustedAction::Drop) => Exhausted::Drop,
+                Some(managed::ExhaustedAction::Bury) | None => Exhausted::Bury,
             },
             processing_timeout_s: processing_timeout.0,
             retention_s: retention.map(|age| age.0),
@@ -490,7 +502,7 @@ impl From<&Policy> for Settings {
             ops_per_day: operations_per_day,
             concurrency,
             rate: rate.map(|rate| Rate {
-                starts: rate.starts,
+                starts: rate.deliveries,
                 per_s: rate.per.0,
                 burst: Some(rate.burst),
             }),
@@ -516,14 +528,22 @@ mod tests {
 
     #[test]
     fn returned_settings_can_be_sent_back() {
-        let asked = r#"{"max_retries": null, "dead_letter_queue": "dead", "exhausted": "drop",
+        let requested = r#"{"max_retries": null, "dead_letter_queue": "dead", "exhausted": "drop",
             "rate": {"starts": 500}, "per_key": {"fair": true}, "ops_per_day": 7, "closed": true}"#;
-        let policy = changes(asked).expect("settings").apply(&Policy::default());
+        let policy = changes(requested)
+            .expect("settings")
+            .apply(&Policy::default());
         let policy = policy.expect("valid settings");
-        let shown = serde_json::to_string(&Settings::from(&policy)).expect("JSON");
-        let again = changes(&shown).expect("settings").apply(&Policy::default());
-        assert_eq!(again.expect("valid settings"), policy, "{shown}");
-        assert_eq!(policy.rate.expect("a rate").burst, 100, "what 200 ms bring");
+        let returned = serde_json::to_string(&Settings::from(&policy)).expect("JSON");
+        let reapplied = changes(&returned)
+            .expect("settings")
+            .apply(&Policy::default());
+        assert_eq!(reapplied.expect("valid settings"), policy, "{returned}");
+        assert_eq!(
+            policy.rate.expect("a rate").burst,
+            100,
+            "the default burst is the allowance of 200 ms"
+        );
     }
 
     #[test]
@@ -536,7 +556,7 @@ mod tests {
                 per_s,
                 burst,
             };
-            rate.check().expect("a valid rate").burst
+            rate.into_policy_rate().expect("a valid rate").burst
         });
         assert_eq!(bursts, [1, 2, 3, 6, 4, 1_000]);
     }
@@ -545,8 +565,8 @@ mod tests {
     fn only_optional_limits_accept_null() {
         let set = changes(r#"{"max_retries": 7, "retention_s": 60}"#).expect("settings");
         let policy = set.apply(&Policy::default()).expect("valid settings");
-        let none = changes(r#"{"retention_s": null}"#).expect("settings");
-        let policy = none.apply(&policy).expect("valid settings");
+        let cleared = changes(r#"{"retention_s": null}"#).expect("settings");
+        let policy = cleared.apply(&policy).expect("valid settings");
         assert_eq!((policy.max_retries, policy.retention), (Some(7), None));
         assert!(changes(r#"{"retry_delay_s": null}"#).is_err());
         assert!(changes(r#"{"retries": 3}"#).is_err());

@@ -1,13 +1,13 @@
 //! What makes a queue behave as SQS clients expect, whichever interface creates it.
 
 use serde::{Deserialize, Serialize};
-use trellis_queue::managed::{Exhausted, PerKey, Policy};
+use trellis_queue::managed::{ExhaustedAction, PerKeyPolicy, Policy};
 use trellis_types::{Seconds, TubeName};
 use utoipa::ToSchema;
 
 use crate::{
     error::Problem,
-    fields::{integer, present, within},
+    fields::{check_range, integer, present},
 };
 
 /// The end of the name of a FIFO queue.
@@ -94,7 +94,7 @@ impl SqsSettings {
             ),
         ] {
             value
-                .map(|value| within(field, value, allowed))
+                .map(|value| check_range(field, value, allowed))
                 .transpose()?;
         }
         Ok(())
@@ -120,8 +120,8 @@ pub fn converted_policy(name: &TubeName, policy: Policy, has_dead_letter_queue: 
     Policy {
         max_retries: policy.max_retries.filter(|_| has_dead_letter_queue),
         retry_delay: Seconds(0),
-        exhausted: Some(Exhausted::Bury),
-        per_key: PerKey {
+        exhausted: Some(ExhaustedAction::Bury),
+        per_key: PerKeyPolicy {
             ordered: policy.per_key.ordered || has_fifo_name(name),
             fair: true,
             ..policy.per_key
@@ -132,7 +132,7 @@ pub fn converted_policy(name: &TubeName, policy: Policy, has_dead_letter_queue: 
 
 /// How a queue would drop or reorder messages in a way that no SQS attribute shows, if it would.
 pub fn mismatch(name: &TubeName, policy: &Policy) -> Option<&'static str> {
-    if policy.drops_failures() {
+    if policy.drops_exhausted() {
         Some("drops messages that exhaust their retries")
     } else if has_fifo_name(name) && !policy.per_key.ordered {
         Some("does not keep the order of message groups")

@@ -13,9 +13,9 @@ use trellis_types::TubeName;
 
 #[test]
 fn the_openapi_document_has_every_route() {
-    let described = openapi();
-    let paths = described["paths"].as_object().expect("paths");
-    let described: BTreeSet<(String, String)> = paths
+    let documented = openapi();
+    let paths = documented["paths"].as_object().expect("paths");
+    let documented: BTreeSet<(String, String)> = paths
         .iter()
         .flat_map(|(path, methods)| {
             let methods = methods.as_object().expect("methods").keys();
@@ -25,15 +25,15 @@ fn the_openapi_document_has_every_route() {
     let routes = ROUTES
         .iter()
         .map(|(_, route)| (route.method.as_str().to_lowercase(), route.path.to_owned()));
-    assert_eq!(described, routes.collect());
+    assert_eq!(documented, routes.collect());
 }
 
 /// Each error's `type` links to this section.
 #[test]
 fn every_error_code_is_documented() {
     let text = include_str!("../../../docs/errors/api.md");
-    let described = openapi();
-    let codes = described["components"]["schemas"]["Code"]["enum"]
+    let document = openapi();
+    let codes = document["components"]["schemas"]["Code"]["enum"]
         .as_array()
         .expect("codes");
     assert!(codes.len() > 20, "{codes:?}");
@@ -130,7 +130,7 @@ fn every_mutating_route_takes_an_idempotency_key_or_is_a_documented_exception() 
 }
 
 #[test]
-fn the_description_has_what_generated_clients_need() {
+fn the_openapi_document_has_what_generated_clients_need() {
     let document = openapi();
     assert_eq!(
         document["components"]["securitySchemes"]["bearer"]["scheme"],
@@ -150,7 +150,7 @@ fn the_description_has_what_generated_clients_need() {
 }
 
 #[test]
-fn the_description_allows_what_the_server_accepts() {
+fn the_openapi_document_allows_what_the_server_accepts() {
     let document = openapi();
     let body = &document["paths"]["/v1/queues/{queue}/pause"]["post"]["requestBody"];
     assert_eq!(

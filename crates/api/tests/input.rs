@@ -51,7 +51,7 @@ fn delay_seconds_is_an_alias() {
 }
 
 #[test]
-fn a_byte_order_mark_is_skipped_and_utf_16_is_named() {
+fn a_byte_order_mark_is_skipped_and_utf_16_is_reported() {
     assert_eq!(
         messages("\u{feff}{\"body\": 1}".as_bytes()),
         json!([{"body": 1}])

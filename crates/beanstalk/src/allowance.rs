@@ -6,11 +6,11 @@ use std::sync::{
 };
 
 /// Every connection may have this many items, so that no client can block another.
-const GUARANTEED: usize = 8;
+const GUARANTEED_ITEMS: usize = 8;
 
 /// The items that connections have beyond their guaranteed ones.
 #[derive(Debug)]
-pub(crate) struct Pool {
+pub(crate) struct AllowancePool {
     max: usize,
     used: AtomicUsize,
 }
@@ -18,11 +18,11 @@ pub(crate) struct Pool {
 /// The items of one connection. They return to the pool when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Allowance {
-    pool: Arc<Pool>,
+    pool: Arc<AllowancePool>,
     count: usize,
 }
 
-impl Pool {
+impl AllowancePool {
     pub(crate) fn new(max: usize) -> Arc<Self> {
         Arc::new(Self {
             max,
@@ -40,15 +40,15 @@ impl Pool {
 
 impl Allowance {
     /// How many more items fit. It is 0 only while this connection has all its guaranteed items.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn available(&self) -> usize {
         let used = self.pool.used.load(Ordering::Relaxed);
-        let shared = self.pool.max.saturating_sub(used);
-        shared.saturating_add(GUARANTEED.saturating_sub(self.count))
+        let in_pool = self.pool.max.saturating_sub(used);
+        in_pool.saturating_add(GUARANTEED_ITEMS.saturating_sub(self.count))
     }
 
     pub(crate) fn set(&mut self, count: usize) {
-        let before = self.count.saturating_sub(GUARANTEED);
-        let after = count.saturating_sub(GUARANTEED);
+        let before = self.count.saturating_sub(GUARANTEED_ITEMS);
+        let after = count.saturating_sub(GUARANTEED_ITEMS);
         self.count = count;
         if after > before {
             self.pool.used.fetch_add(after - before, Ordering::Relaxed);

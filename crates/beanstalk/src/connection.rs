@@ -3,16 +3,16 @@ use std::{future::Future, io, net::IpAddr, sync::Arc, time::Duration};
 use bytes::BytesMut;
 use tokio::{task::yield_now, time::timeout};
 use tokio_util::sync::CancellationToken;
-use trellis_node::Call;
+use trellis_node::SessionRequest;
 use trellis_types::limits;
-use trellis_wire::beanstalk::{Decoder, Foreign, Refusal, Request, Step};
+use trellis_wire::beanstalk::{DecodeStep, Decoder, ForeignProtocol, ProtocolError, Request};
 
 use crate::{
-    backing::{Backing, Talk},
-    door::Shared,
-    large::{LargeBodies, Place},
-    memory_budget::Reservation,
-    outbox::{Finish, Outbox},
+    frontend::FrontendContext,
+    large_bodies::{LargeBodyLimiter, LargeBodyPermit},
+    memory_budget::BudgetEntry,
+    node_handle::{NodeHandle, SessionHandle},
+    outbox::{Outbox, WriteEnd},
     socket::Socket,
 };
 
@@ -23,10 +23,10 @@ const READ_BYTES_MIN: usize = 2 * 1024;
 const READ_BYTES_MAX: usize = 64 * 1024;
 
 /// How often a large body's sender is looked at.
-const LOOK: Duration = Duration::from_secs(5);
+const LARGE_BODY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Bytes of input up to which a connection needs no place in the budget.
-const INPUT_BYTES_FREE: usize = 4 * 1024;
+const UNCOUNTED_INPUT_BYTES: usize = 4 * 1024;
 
 /// A connection that the node has let in.
 pub(crate) struct Connection<S> {
@@ -39,34 +39,34 @@ pub(crate) struct Connection<S> {
 
 impl<S> Connection<S> {
     /// Asks the node to let a connection in; one that it refuses is closed at once.
-    pub(crate) fn let_in<B: Backing<Session = S>>(
-        backing: &B,
+    pub(crate) fn open<B: NodeHandle<Session = S>>(
+        node: &B,
         socket: Socket,
         address: Option<IpAddr>,
-        shared: &Shared,
+        context: &FrontendContext,
     ) -> Option<Self> {
         let socket = Arc::new(socket);
-        let fetches = Arc::clone(&shared.fetches);
-        let errors = Arc::clone(&shared.errors);
-        let (pipeline, watches) = (shared.pipelines.allowance(), shared.watches.allowance());
+        let fetch_permits = Arc::clone(&context.fetch_permits);
+        let errors = Arc::clone(&context.errors);
+        let (pipeline, watches) = (context.pipelines.allowance(), context.watches.allowance());
         let outbox = Outbox::new(
             Arc::clone(&socket),
             address,
-            &shared.owed,
+            &context.reply_budget,
             pipeline,
             watches,
-            fetches,
+            fetch_permits,
             errors,
         );
-        match backing.connect(outbox.clone()) {
+        match node.connect(outbox.clone()) {
             Ok(session) => Some(Self {
                 socket,
                 outbox,
                 session,
                 address,
             }),
-            Err(refused) => {
-                shared.refusals.note(&refused);
+            Err(error) => {
+                context.refusal_log.record(&error);
                 None
             }
         }
@@ -74,9 +74,9 @@ impl<S> Connection<S> {
 }
 
 /// Serves one connection until it is over, or until `closed`.
-pub(crate) async fn serve<S: Talk>(
+pub(crate) async fn serve<S: SessionHandle>(
     connection: Connection<S>,
-    shared: Arc<Shared>,
+    context: Arc<FrontendContext>,
     closed: CancellationToken,
 ) {
     let Connection {
@@ -89,56 +89,56 @@ pub(crate) async fn serve<S: Talk>(
         session: &session,
         socket: &socket,
         outbox: &outbox,
-        decoder: Decoder::new(shared.body_bytes_max),
+        decoder: Decoder::new(context.body_bytes_max),
         read_bytes: READ_BYTES_MIN,
         allocated: 0,
-        calls: Vec::new(),
-        arriving: shared.arriving.reservation(),
-        large_bodies: &shared.large,
-        large: None,
+        requests: Vec::new(),
+        input_budget: context.input_budget.new_entry(),
+        large_bodies: &context.large_bodies,
+        large_body_permit: None,
         hung_up: false,
         must_yield: false,
     };
-    let finish = {
+    let write_end = {
         let reading = reader.run();
-        let writing = outbox.write_rest(&socket);
+        let writing = outbox.run_writer(&socket);
         tokio::pin!(writing);
         tokio::select! {
             biased;
-            () = closed.cancelled() => Finish::Broken,
-            finish = &mut writing => finish,
-            end = reading => match end {
-                End::Broken => Finish::Broken,
-                End::Foreign(protocol) => {
-                    shared.refusals.note(&describe_foreign(protocol, address));
-                    Finish::Broken
+            () = closed.cancelled() => WriteEnd::Broken,
+            write_end = &mut writing => write_end,
+            read_end = reading => match read_end {
+                ReadEnd::Broken => WriteEnd::Broken,
+                ReadEnd::Foreign(protocol) => {
+                    context.refusal_log.record(&describe_foreign(protocol, address));
+                    WriteEnd::Broken
                 }
                 // Answers to what stands before it are on their way, or a reserve waits there.
-                End::Quit => tokio::select! {
-                    () = closed.cancelled() => Finish::Broken,
-                    finish = writing => finish,
-                    () = end_of(&socket, &session) => Finish::Broken,
+                ReadEnd::Quit => tokio::select! {
+                    () = closed.cancelled() => WriteEnd::Broken,
+                    write_end = writing => write_end,
+                    () = wait_for_disconnect(&socket, &session) => WriteEnd::Broken,
                 },
             },
         }
     };
     if outbox.is_evicted() {
-        shared.evictions.note(
+        context.eviction_log.record(
             &"slow clients exceeded the limit of buffered bytes, and this one was the slowest",
         );
     }
-    if finish == Finish::Orderly {
-        socket.farewell();
+    if write_end == WriteEnd::Graceful {
+        socket.close_gracefully();
     }
-    outbox.hang_up();
+    outbox.disconnect();
 }
 
 /// The log message for a client that speaks another protocol.
-fn describe_foreign(protocol: Foreign, address: Option<IpAddr>) -> String {
+fn describe_foreign(protocol: ForeignProtocol, address: Option<IpAddr>) -> String {
     let client = address.map_or_else(|| "a local client".to_owned(), |ip| ip.to_string());
     match protocol {
-        Foreign::Http => format!("{client} sent an HTTP request to the beanstalkd port"),
-        Foreign::Proxy => {
+        ForeignProtocol::Http => format!("{client} sent an HTTP request to the beanstalkd port"),
+        ForeignProtocol::Proxy => {
             format!("{client} sent an unexpected PROXY header; see proxy_protocol_from")
         }
     }
@@ -146,20 +146,20 @@ fn describe_foreign(protocol: Foreign, address: Option<IpAddr>) -> String {
 
 /// Watches a client that is not read any more: returns when it is gone, and ends its wait when it
 /// shuts its sending side.
-async fn end_of<S: Talk>(socket: &Socket, session: &S) {
-    if let Ok(false) = socket.hung_up().await {
-        session.hung_up();
+async fn wait_for_disconnect<S: SessionHandle>(socket: &Socket, session: &S) {
+    if let Ok(false) = socket.wait_hung_up().await {
+        session.on_hang_up();
         // Returns with an error or never.
-        drop(socket.broken().await);
+        drop(socket.wait_broken().await);
     }
 }
 
 /// How reading ends.
-enum End {
+enum ReadEnd {
     /// The client said `quit`: nothing behind it counts.
     Quit,
     /// The client speaks another protocol.
-    Foreign(Foreign),
+    Foreign(ForeignProtocol),
     /// The connection is dead.
     Broken,
 }
@@ -175,12 +175,12 @@ struct Reader<'a, S> {
     /// The size of the input buffer's allocation, including the part that has been decoded.
     allocated: usize,
     /// Kept between rounds while the connection is busy.
-    calls: Vec<Call>,
+    requests: Vec<SessionRequest>,
     /// The place in the budget of input that is not submitted yet.
-    arriving: Reservation<Outbox>,
-    large_bodies: &'a Arc<LargeBodies>,
+    input_budget: BudgetEntry<Outbox>,
+    large_bodies: &'a Arc<LargeBodyLimiter>,
     /// The place of a large body that is being read in.
-    large: Option<Place>,
+    large_body_permit: Option<LargeBodyPermit>,
     /// The node has been told that the client shut its sending side, before the end of its input.
     hung_up: bool,
     /// The last read did not have to wait, so other connections have not had a turn.
@@ -188,7 +188,7 @@ struct Reader<'a, S> {
 }
 
 /// What a round of decoding came to.
-enum Round {
+enum DecodeOutcome {
     /// Everything whole is submitted.
     NeedMore,
     /// A bound is reached; there may be more.
@@ -196,26 +196,26 @@ enum Round {
     /// `quit` is submitted.
     Quit,
     /// The client speaks another protocol.
-    Foreign(Foreign),
+    Foreign(ForeignProtocol),
 }
 
-impl<S: Talk> Reader<'_, S> {
+impl<S: SessionHandle> Reader<'_, S> {
     /// Reads for as long as there is something to read. When the client has shut its sending side
     /// it only waits for the connection to break: the writing half knows when all is answered.
-    async fn run(mut self) -> End {
+    async fn run(mut self) -> ReadEnd {
         loop {
-            match self.submit_whole() {
-                Round::Quit => return End::Quit,
-                Round::Foreign(protocol) => return End::Foreign(protocol),
-                Round::Full => {
+            match self.submit_buffered() {
+                DecodeOutcome::Quit => return ReadEnd::Quit,
+                DecodeOutcome::Foreign(protocol) => return ReadEnd::Foreign(protocol),
+                DecodeOutcome::Full => {
                     self.count_input();
                     self.shrink();
-                    if self.wait_for_room().await.is_err() {
-                        return End::Broken;
+                    if self.wait_for_capacity().await.is_err() {
+                        return ReadEnd::Broken;
                     }
                     continue;
                 }
-                Round::NeedMore => self.count_input(),
+                DecodeOutcome::NeedMore => self.count_input(),
             }
             // A client that always has more to send must not monopolize its thread. Yielding between a read and its
             // submission would let every connection fill its buffer before the node has counted any of them.
@@ -226,77 +226,80 @@ impl<S: Talk> Reader<'_, S> {
             match self.read().await {
                 Ok(0) => break,
                 Ok(_) => {}
-                Err(_) => return End::Broken,
+                Err(_) => return ReadEnd::Broken,
             }
         }
-        self.arriving.set(0, false, self.outbox.evictable());
-        self.large = None;
-        self.session.half_closed();
-        self.outbox.input_is_over();
+        self.input_budget.set(0, false, self.outbox.evictable());
+        self.large_body_permit = None;
+        self.session.on_input_ended();
+        self.outbox.on_input_ended();
         // Returns at once with an error, or never: then the writing half ends the connection.
-        drop(self.socket.broken().await);
-        End::Broken
+        drop(self.socket.wait_broken().await);
+        ReadEnd::Broken
     }
 
     /// Decodes everything whole that has arrived and submits it at once.
-    fn submit_whole(&mut self) -> Round {
+    fn submit_buffered(&mut self) -> DecodeOutcome {
         loop {
-            let room = self.outbox.may_submit();
-            if room == 0 || !self.session.may_read() {
-                return Round::Full;
+            let available = self.outbox.submit_capacity();
+            if available == 0 || !self.session.may_read() {
+                return DecodeOutcome::Full;
             }
             let mut quit = false;
-            let mut heavy = false;
-            let mut answers = 0;
-            let mut over = false;
-            while answers < room && !heavy {
+            let mut has_unbounded_reply = false;
+            let mut replies_expected = 0;
+            let mut needs_input = false;
+            while replies_expected < available && !has_unbounded_reply {
                 match self.decoder.step() {
-                    Step::NeedMore => {
-                        over = true;
+                    DecodeStep::NeedMore => {
+                        needs_input = true;
                         break;
                     }
-                    Step::Foreign(protocol) => return Round::Foreign(protocol),
-                    Step::Refuse { refusal, counts } => {
-                        self.calls.push(Call::Refused { refusal, counts });
-                        answers += 1;
+                    DecodeStep::Foreign(protocol) => return DecodeOutcome::Foreign(protocol),
+                    DecodeStep::Error { error, counter } => {
+                        self.requests
+                            .push(SessionRequest::Invalid { error, counter });
+                        replies_expected += 1;
                     }
-                    Step::Request(request @ Request::Watch(_)) if !self.outbox.may_watch() => {
-                        self.calls.push(Call::Refused {
-                            refusal: Refusal::OutOfMemory,
-                            counts: request.counted(),
+                    DecodeStep::Request(request @ Request::Watch(_))
+                        if !self.outbox.may_watch() =>
+                    {
+                        self.requests.push(SessionRequest::Invalid {
+                            error: ProtocolError::OutOfMemory,
+                            counter: request.stats_counter(),
                         });
-                        answers += 1;
+                        replies_expected += 1;
                     }
-                    Step::Request(request) => {
+                    DecodeStep::Request(request) => {
                         quit = matches!(request, Request::Quit);
-                        heavy = matches!(request, Request::ListTubes);
-                        self.calls.push(Call::Request(request));
+                        has_unbounded_reply = matches!(request, Request::ListTubes);
+                        self.requests.push(SessionRequest::Beanstalk(request));
                         if quit {
                             break;
                         }
-                        answers += 1;
+                        replies_expected += 1;
                     }
                 }
             }
-            if !self.calls.is_empty() {
-                self.outbox.submitting(answers, heavy);
-                self.session.submit(&mut self.calls);
-                self.calls.clear();
+            if !self.requests.is_empty() {
+                self.outbox.on_submit(replies_expected, has_unbounded_reply);
+                self.session.submit(&mut self.requests);
+                self.requests.clear();
             }
             if quit {
-                return Round::Quit;
+                return DecodeOutcome::Quit;
             }
-            if over {
-                return Round::NeedMore;
+            if needs_input {
+                return DecodeOutcome::NeedMore;
             }
         }
     }
 
     /// Waits until more may be submitted.
-    async fn wait_for_room(&mut self) -> io::Result<()> {
+    async fn wait_for_capacity(&mut self) -> io::Result<()> {
         let (session, outbox) = (self.session, self.outbox);
         self.while_connected(async {
-            outbox.room().await;
+            outbox.wait_for_capacity().await;
             while !session.may_read() {
                 session.wait_readable().await;
             }
@@ -306,41 +309,41 @@ impl<S: Talk> Reader<'_, S> {
 
     /// Waits for `room` without reading, and notices when the client hangs up meanwhile: unread
     /// input would hide it.
-    async fn while_connected<T>(&mut self, room: impl Future<Output = T>) -> io::Result<T> {
-        tokio::pin!(room);
+    async fn while_connected<T>(&mut self, future: impl Future<Output = T>) -> io::Result<T> {
+        tokio::pin!(future);
         if !self.hung_up {
             tokio::select! {
                 biased;
-                room = &mut room => return Ok(room),
-                gone = self.socket.hung_up() => {
-                    if gone? {
+                future = &mut future => return Ok(future),
+                is_broken = self.socket.wait_hung_up() => {
+                    if is_broken? {
                         return Err(io::ErrorKind::ConnectionReset.into());
                     }
                     // Whoever waits in a reserve is answered now (protocol 1.10); what is still
                     // unread is read, carried out and answered all the same.
                     self.hung_up = true;
-                    self.session.hung_up();
+                    self.session.on_hang_up();
                 }
             }
         }
         tokio::select! {
             biased;
-            room = room => Ok(room),
-            broken = self.socket.broken() => broken.and(Err(io::ErrorKind::ConnectionReset.into())),
+            future = future => Ok(future),
+            broken = self.socket.wait_broken() => broken.and(Err(io::ErrorKind::ConnectionReset.into())),
         }
     }
 
     /// Reads once; 0 is the end of the input.
     async fn read(&mut self) -> io::Result<usize> {
-        let missing = self.decoder.pending_body();
+        let missing = self.decoder.pending_body_bytes();
         let wanted = match missing {
             None => {
-                self.large = None;
+                self.large_body_permit = None;
                 self.read_bytes
             }
-            Some(left) => {
+            Some(remaining) => {
                 self.admit_body().await?;
-                left.min(READ_BYTES_MAX).max(self.read_bytes)
+                remaining.min(READ_BYTES_MAX).max(self.read_bytes)
             }
         };
         let mut waited = false;
@@ -348,31 +351,34 @@ impl<S: Talk> Reader<'_, S> {
             // The node may have filled up since the last round. Until it has room, input stays in the kernel.
             if !self.session.may_read() {
                 self.shrink();
-                self.wait_for_room().await?;
+                self.wait_for_capacity().await?;
             }
-            if wanted > READ_BYTES_MIN && self.arriving.budget().has_pending_evictions() {
-                let budget = Arc::clone(self.arriving.budget());
+            if wanted > READ_BYTES_MIN && self.input_budget.budget().has_pending_evictions() {
+                let budget = Arc::clone(self.input_budget.budget());
                 self.while_connected(budget.evictions_finished()).await?;
                 continue;
             }
             let buffer = self.decoder.buffer_mut();
             // Making room for more than the rest of a long body would double its buffer.
             let spare = buffer.capacity() - buffer.len();
-            if buffer.len() <= INPUT_BYTES_FREE || missing.is_none_or(|left| left > spare) {
+            if buffer.len() <= UNCOUNTED_INPUT_BYTES
+                || missing.is_none_or(|remaining| remaining > spare)
+            {
                 buffer.reserve(wanted);
             }
             self.allocated = self.allocated.max(buffer.capacity());
             match self.socket.try_read_buf(buffer) {
                 Ok(count) => {
                     if count >= self.read_bytes {
-                        self.read_bytes = match self.arriving.budget().is_half_used() {
+                        self.read_bytes = match self.input_budget.budget().is_half_used() {
                             true => READ_BYTES_MIN,
                             false => (self.read_bytes * 2).min(READ_BYTES_MAX),
                         };
                     }
                     // After a short read of a body, the next read waits anyway. A waiting task also frees its buffer
                     // sooner when it is evicted.
-                    let is_short = missing.is_some_and(|left| count < left.min(READ_BYTES_MAX));
+                    let is_short =
+                        missing.is_some_and(|remaining| count < remaining.min(READ_BYTES_MAX));
                     self.must_yield = !waited && !is_short;
                     return Ok(count);
                 }
@@ -380,7 +386,7 @@ impl<S: Talk> Reader<'_, S> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
-            self.rest();
+            self.release_idle_memory();
             waited = true;
             self.readable().await?;
         }
@@ -389,25 +395,26 @@ impl<S: Talk> Reader<'_, S> {
     /// Counts the input that a round has left in the buffer.
     fn count_input(&mut self) {
         let bytes = match self.decoder.buffered() {
-            ..=INPUT_BYTES_FREE => 0,
+            ..=UNCOUNTED_INPUT_BYTES => 0,
             bytes => bytes,
         };
-        self.arriving.set(bytes, true, self.outbox.evictable());
+        self.input_budget.set(bytes, true, self.outbox.evictable());
     }
 
     /// Waits until more of the body under way may be read in.
     async fn admit_body(&mut self) -> io::Result<()> {
-        let (session, whole) = (
+        let (session, body_bytes) = (
             self.session,
-            self.decoder.body_announced().unwrap_or(0) as usize,
+            self.decoder.announced_body_bytes().unwrap_or(0) as usize,
         );
-        if whole < limits::LARGE_BODY_BYTES_MIN {
-            return self.while_connected(session.wait_room(0)).await;
+        if body_bytes < limits::LARGE_BODY_BYTES_MIN {
+            return self.while_connected(session.wait_for_capacity(0)).await;
         }
-        if self.large.is_none() {
-            let place = Arc::clone(self.large_bodies).enter(whole);
-            self.large = self.while_connected(place).await?;
-            self.while_connected(session.wait_room(whole)).await?;
+        if self.large_body_permit.is_none() {
+            let permit = Arc::clone(self.large_bodies).acquire(body_bytes);
+            self.large_body_permit = self.while_connected(permit).await?;
+            self.while_connected(session.wait_for_capacity(body_bytes))
+                .await?;
         }
         Ok(())
     }
@@ -415,35 +422,35 @@ impl<S: Talk> Reader<'_, S> {
     /// Waits for more to read. A large body that comes too slowly ends the connection if others
     /// wait for its place.
     async fn readable(&self) -> io::Result<()> {
-        let Some(place) = &self.large else {
+        let Some(permit) = &self.large_body_permit else {
             return self.socket.readable().await;
         };
         loop {
-            if place.is_overdue() {
+            if permit.is_overdue() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            if let Ok(ready) = timeout(LOOK, self.socket.readable()).await {
+            if let Ok(ready) = timeout(LARGE_BODY_CHECK_INTERVAL, self.socket.readable()).await {
                 return ready;
             }
         }
     }
 
     /// Gives memory back before a wait that may last for hours.
-    fn rest(&mut self) {
+    fn release_idle_memory(&mut self) {
         self.shrink();
         self.read_bytes = READ_BYTES_MIN;
     }
 
     /// Frees a mostly empty input buffer, because the budget counts only its contents. A body will fill its buffer.
     fn shrink(&mut self) {
-        let is_body = self.decoder.pending_body().is_some();
+        let is_body = self.decoder.pending_body_bytes().is_some();
         let buffer = self.decoder.buffer_mut();
-        if buffer.len() <= INPUT_BYTES_FREE || !is_body && buffer.len() < self.allocated / 2 {
+        if buffer.len() <= UNCOUNTED_INPUT_BYTES || !is_body && buffer.len() < self.allocated / 2 {
             *buffer = BytesMut::from(&buffer[..]);
             self.allocated = buffer.capacity();
         }
-        if self.calls.capacity() > 16 {
-            self.calls = Vec::new();
+        if self.requests.capacity() > 16 {
+            self.requests = Vec::new();
         }
     }
 }

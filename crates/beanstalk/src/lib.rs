@@ -11,22 +11,22 @@
 
 mod accept;
 mod allowance;
-mod backing;
-mod backlog;
 mod connection;
-mod door;
-mod errors;
-mod large;
+mod encode;
+mod error_replies;
+mod frontend;
+mod large_bodies;
 mod listener;
 mod memory_budget;
+mod node_handle;
 mod outbox;
 mod proxy;
-mod replies;
 mod socket;
 mod stats;
+mod write_buffer;
 
-pub use backing::{Backing, Talk};
-pub use door::{Door, DoorSettings, KeepAlive, serve_streams};
-pub use errors::ErrorReplies;
+pub use error_replies::ErrorReplies;
+pub use frontend::{Frontend, FrontendSettings, KeepAlive, serve_streams};
 pub use listener::{BindError, Listen};
+pub use node_handle::{NodeHandle, SessionHandle};
 pub use socket::Stream;

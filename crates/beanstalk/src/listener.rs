@@ -53,15 +53,15 @@ pub enum BindError {
     InUse(Listen),
     /// A file that is no socket is in the way.
     #[error("cannot listen on {0}: the path exists and is not a socket; move or delete the file")]
-    NoSocket(Listen),
+    NotASocket(Listen),
     /// What the service manager passed can't be served.
     #[error("an inherited socket is not a listening socket")]
-    NoListener,
+    NotListening,
 }
 
 /// An address that is ours but does not listen yet: whoever connects is refused.
 #[derive(Debug)]
-pub(crate) struct Bound {
+pub(crate) struct BoundSocket {
     listen: Listen,
     socket: socket2::Socket,
 }
@@ -77,14 +77,14 @@ pub(crate) enum Listener {
     Unix(UnixListener),
 }
 
-impl Bound {
+impl BoundSocket {
     /// Takes the address.
     ///
     /// # Errors
     ///
     /// [`BindError`] names the address and what to do.
     pub(crate) fn new(listen: &Listen) -> Result<Self, BindError> {
-        let failed = |source: io::Error| match source.kind() {
+        let bind_error = |source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse(listen.clone()),
             _ => BindError::System {
                 listen: listen.clone(),
@@ -93,7 +93,7 @@ impl Bound {
         };
         match listen {
             Listen::Tcp(address) | Listen::Tls(address) => {
-                let (socket, address) = bind_tcp(*address).map_err(failed)?;
+                let (socket, address) = bind_tcp(*address).map_err(bind_error)?;
                 let listen = match listen {
                     Listen::Tls(_) => Listen::Tls(address),
                     _ => Listen::Tcp(address),
@@ -102,7 +102,7 @@ impl Bound {
             }
             Listen::Unix(path) => {
                 remove_stale(path, listen)?;
-                let socket = bind_unix(path).map_err(failed)?;
+                let socket = bind_unix(path).map_err(bind_error)?;
                 Ok(Self {
                     listen: listen.clone(),
                     socket,
@@ -119,9 +119,9 @@ impl Bound {
     pub(crate) fn inherited(socket: OwnedFd) -> Result<Self, BindError> {
         let socket = socket2::Socket::from(socket);
         if !socket.is_listener().unwrap_or(false) || socket.set_nonblocking(true).is_err() {
-            return Err(BindError::NoListener);
+            return Err(BindError::NotListening);
         }
-        let address = socket.local_addr().map_err(|_| BindError::NoListener)?;
+        let address = socket.local_addr().map_err(|_| BindError::NotListening)?;
         let listen = match address.as_socket() {
             Some(address) => Listen::Tcp(address),
             None => Listen::Unix(address.as_pathname().unwrap_or(Path::new("")).to_owned()),
@@ -134,7 +134,7 @@ impl Bound {
     /// # Errors
     ///
     /// As [`Self::new`].
-    pub(crate) fn again(
+    pub(crate) fn rebind(
         listen: &Listen,
         mode: Option<&fs::Permissions>,
     ) -> Result<Self, BindError> {
@@ -230,11 +230,11 @@ fn bind_unix(path: &Path) -> io::Result<socket2::Socket> {
 /// Removes a socket file that nobody listens on any more: one is left behind at every exit
 /// (protocol 8.1 and edge 134).
 fn remove_stale(path: &Path, listen: &Listen) -> Result<(), BindError> {
-    let Ok(found) = fs::symlink_metadata(path) else {
+    let Ok(metadata) = fs::symlink_metadata(path) else {
         return Ok(());
     };
-    if !found.file_type().is_socket() {
-        return Err(BindError::NoSocket(listen.clone()));
+    if !metadata.file_type().is_socket() {
+        return Err(BindError::NotASocket(listen.clone()));
     }
     if StdUnixStream::connect(path).is_ok() {
         return Err(BindError::InUse(listen.clone()));

@@ -14,89 +14,89 @@ use tokio::{
     sync::{Notify, Semaphore},
     time::{sleep, sleep_until},
 };
-use trellis_node::{Answer, CloseReason, ReplySink};
+use trellis_node::{CloseReason, ReplySink, SessionReply};
 use trellis_types::limits;
 
 use crate::{
     allowance::Allowance,
-    backlog::{Backlog, Next, Piece},
-    errors::ErrorReplies,
-    memory_budget::{Evictable, MemoryBudget, Reservation},
-    replies::{self, Owing},
+    encode::{self, PendingBodyReply},
+    error_replies::ErrorReplies,
+    memory_budget::{BudgetEntry, Evictable, MemoryBudget},
     socket::Socket,
+    write_buffer::{WriteBuffer, WriteChunk, WriteStep},
 };
 
 /// Bytes of replies that may wait for a client to read before its commands are not read any more.
 /// With what was submitted before, this bounds what one slow client can make the node keep.
-pub(crate) const WAITING_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
 /// How long the last replies may make no progress when the session is over already.
-const FAREWELL: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One connection's way out: takes answers on whatever thread they come, encodes them, and writes
 /// at once what the socket takes. The rest waits here, in order, for the connection's own task
 /// ([`Outbox::write_rest`]).
 pub(crate) struct Outbox {
-    me: Weak<Self>,
+    weak_self: Weak<Self>,
     /// Beside the one in the backlog, so that it can be asked without waiting for who writes.
     socket: Weak<Socket>,
     address: Option<IpAddr>,
-    state: Mutex<State>,
+    state: Mutex<OutboxState>,
     /// Wakes the task that writes.
-    left: Notify,
+    writer_wakeup: Notify,
     /// Wakes the task that reads, when it waits for the client to read.
-    room: Notify,
+    reader_wakeup: Notify,
     evicted: AtomicBool,
     /// How many connections may have a thread read bodies from disk at once.
-    fetches: Arc<Semaphore>,
+    fetch_permits: Arc<Semaphore>,
     errors: Arc<ErrorReplies>,
 }
 
-struct State {
-    backlog: Backlog,
+struct OutboxState {
+    buffer: WriteBuffer,
     /// Calls handed to the node and not answered.
     unanswered: usize,
     /// One of them can have an answer of any length.
-    heavy: bool,
+    has_unbounded_reply: bool,
     /// The reader waits for `room`.
     reader_waits: bool,
     /// The client sends nothing more.
-    input_over: bool,
+    input_ended: bool,
     /// The session is over; what waits is still written.
-    closing: Option<CloseReason>,
-    reservation: Reservation<Outbox>,
+    close_reason: Option<CloseReason>,
+    budget_entry: BudgetEntry<Outbox>,
     /// Calls that are unanswered, or whose replies are not written yet.
     pipeline: Allowance,
     /// The length of the watch list, as of the latest answer.
     watches: Allowance,
 }
 
-impl State {
+impl OutboxState {
     /// How many more calls may be submitted.
-    fn room(&self) -> usize {
-        if self.heavy || self.backlog.bytes() >= WAITING_BYTES_MAX {
+    fn available(&self) -> usize {
+        if self.has_unbounded_reply || self.buffer.bytes() >= BUFFERED_BYTES_MAX {
             return 0;
         }
-        let own = limits::CONNECTION_PIPELINE_MAX.saturating_sub(self.unanswered);
-        own.min(self.pipeline.room())
+        let connection_limit = limits::CONNECTION_PIPELINE_MAX.saturating_sub(self.unanswered);
+        connection_limit.min(self.pipeline.available())
     }
 
-    fn count_pipeline(&mut self) {
-        let depth = self.unanswered + self.backlog.pieces();
+    fn update_pipeline(&mut self) {
+        let depth = self.unanswered + self.buffer.chunk_count();
         self.pipeline.set(depth);
     }
 
     /// Whether nothing more will be said when the backlog is written.
-    fn is_over(&self) -> bool {
-        self.closing.is_some() || self.input_over && self.unanswered == 0
+    fn is_finished(&self) -> bool {
+        self.close_reason.is_some() || self.input_ended && self.unanswered == 0
     }
 }
 
 /// How a connection's writing ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Finish {
+pub(crate) enum WriteEnd {
     /// All is answered and written: say goodbye.
-    Orderly,
+    Graceful,
     /// The socket is dead, or the connection was told to go.
     Broken,
 }
@@ -108,120 +108,123 @@ impl Outbox {
         budget: &Arc<MemoryBudget<Self>>,
         pipeline: Allowance,
         watches: Allowance,
-        fetches: Arc<Semaphore>,
+        fetch_permits: Arc<Semaphore>,
         errors: Arc<ErrorReplies>,
     ) -> Arc<Self> {
-        let reservation = budget.reservation();
-        Arc::new_cyclic(|me| Self {
-            me: me.clone(),
+        let budget_entry = budget.new_entry();
+        Arc::new_cyclic(|weak_self| Self {
+            weak_self: weak_self.clone(),
             socket: Arc::downgrade(&socket),
             address,
-            state: Mutex::new(State {
-                backlog: Backlog::new(socket),
+            state: Mutex::new(OutboxState {
+                buffer: WriteBuffer::new(socket),
                 unanswered: 0,
-                heavy: false,
+                has_unbounded_reply: false,
                 reader_waits: false,
-                input_over: false,
-                closing: None,
-                reservation,
+                input_ended: false,
+                close_reason: None,
+                budget_entry,
                 pipeline,
                 watches,
             }),
-            left: Notify::new(),
-            room: Notify::new(),
+            writer_wakeup: Notify::new(),
+            reader_wakeup: Notify::new(),
             evicted: AtomicBool::new(false),
-            fetches,
+            fetch_permits,
             errors,
         })
     }
 
     /// A handle for ledgers.
     pub(crate) fn evictable(&self) -> &Weak<Self> {
-        &self.me
+        &self.weak_self
     }
 
     /// How many more calls may be handed to the node now.
-    pub(crate) fn may_submit(&self) -> usize {
+    pub(crate) fn submit_capacity(&self) -> usize {
         let state = self.state.lock();
-        if state.closing.is_some() {
+        if state.close_reason.is_some() {
             0
         } else {
-            state.room()
+            state.available()
         }
     }
 
     /// Whether the watch list may grow. Unanswered commands can exceed the limit, but their number is bounded too.
     pub(crate) fn may_watch(&self) -> bool {
-        self.state.lock().watches.room() > 0
+        self.state.lock().watches.available() > 0
     }
 
     /// Waits until [`Self::may_submit`] allows something.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
             {
                 let mut state = self.state.lock();
-                let full = state.room() == 0;
+                let full = state.available() == 0;
                 state.reader_waits = full;
                 // When the session is over nothing is read any more; the writing half ends the
                 // connection.
-                if !full && state.closing.is_none() {
+                if !full && state.close_reason.is_none() {
                     return;
                 }
             }
-            self.room.notified().await;
+            self.reader_wakeup.notified().await;
         }
     }
 
     /// Notes that `calls` are about to be handed to the node; `heavy` if the last of them can have
     /// an answer of any length: nothing is submitted behind it until it is answered.
-    pub(crate) fn submitting(&self, calls: usize, heavy: bool) {
+    pub(crate) fn on_submit(&self, count: usize, has_unbounded_reply: bool) {
         let mut state = self.state.lock();
-        state.unanswered += calls;
-        state.heavy |= heavy;
-        state.count_pipeline();
+        state.unanswered += count;
+        state.has_unbounded_reply |= has_unbounded_reply;
+        state.update_pipeline();
     }
 
     /// Notes that the client sends nothing more: when everything is answered and written the
     /// connection is over.
-    pub(crate) fn input_is_over(&self) {
-        self.state.lock().input_over = true;
-        self.left.notify_one();
+    pub(crate) fn on_input_ended(&self) {
+        self.state.lock().input_ended = true;
+        self.writer_wakeup.notify_one();
     }
 
     /// Writes what the socket did not take at once, for as long as the connection lives. Returns
     /// how it ended. Runs in the connection's task, beside its reading.
-    pub(crate) async fn write_rest(&self, socket: &Socket) -> Finish {
+    pub(crate) async fn run_writer(&self, socket: &Socket) -> WriteEnd {
         loop {
-            let (next, over) = {
+            let (step, is_finished) = {
                 let mut state = self.state.lock();
-                if state.backlog.flush().is_err() || self.evicted.load(Ordering::Relaxed) {
-                    return Finish::Broken;
+                if state.buffer.flush().is_err() || self.evicted.load(Ordering::Relaxed) {
+                    return WriteEnd::Broken;
                 }
-                self.settle(&mut state);
-                (state.backlog.next(), state.is_over())
+                self.update_accounting(&mut state);
+                (state.buffer.next_step(), state.is_finished())
             };
-            match next {
-                Next::Nothing if over => return Finish::Orderly,
-                Next::Nothing => self.left.notified().await,
-                Next::Wait => {
+            match step {
+                WriteStep::Idle if is_finished => return WriteEnd::Graceful,
+                WriteStep::Idle => self.writer_wakeup.notified().await,
+                WriteStep::WaitWritable => {
                     // An eviction has to get through to one who never reads.
                     tokio::select! {
                         ready = socket.writable() => {
                             if ready.is_err() {
-                                return Finish::Broken;
+                                return WriteEnd::Broken;
                             }
                         }
-                        () = self.left.notified() => {}
-                        () = sleep(FAREWELL), if over => return Finish::Broken,
+                        () = self.writer_wakeup.notified() => {}
+                        () = sleep(CLOSE_TIMEOUT), if is_finished => return WriteEnd::Broken,
                     }
                 }
-                Next::Fetch(owing) => {
-                    if !self.admitted(owing.iter().map(Owing::bytes).sum()).await {
-                        return Finish::Broken;
+                WriteStep::Fetch(pending) => {
+                    if !self
+                        .wait_for_fetch_budget(pending.iter().map(PendingBodyReply::bytes).sum())
+                        .await
+                    {
+                        return WriteEnd::Broken;
                     }
-                    match self.fetch(owing).await {
-                        Ok(pieces) => self.state.lock().backlog.fetched(pieces),
-                        Err(_) => return Finish::Broken,
+                    match self.fetch(pending).await {
+                        Ok(chunks) => self.state.lock().buffer.complete_fetch(chunks),
+                        Err(_) => return WriteEnd::Broken,
                     }
                 }
             }
@@ -230,74 +233,81 @@ impl Outbox {
 
     /// Waits until there is room in memory for `bytes` that are to be fetched; false if the
     /// connection has to go instead. What it keeps meanwhile is not its client's fault.
-    async fn admitted(&self, bytes: usize) -> bool {
+    async fn wait_for_fetch_budget(&self, bytes: usize) -> bool {
         let budget = {
             let mut state = self.state.lock();
-            state.reservation.excuse();
-            self.settle(&mut state);
-            Arc::clone(state.reservation.budget())
+            state.budget_entry.mark_waiting();
+            self.update_accounting(&mut state);
+            Arc::clone(state.budget_entry.budget())
         };
-        let turn = budget.turn();
+        let turn = budget.wait_for_turn();
         tokio::pin!(turn);
         let _turn = loop {
             tokio::select! {
                 turn = &mut turn => break turn,
-                () = self.left.notified() => if self.is_evicted() { return false },
+                () = self.writer_wakeup.notified() => if self.is_evicted() { return false },
             }
         };
         loop {
             if self.is_evicted() {
                 return false;
             }
-            let again = {
+            let retry_at = {
                 let mut state = self.state.lock();
-                match state.reservation.grow(bytes, &self.me) {
+                match state.budget_entry.try_grow(bytes, &self.weak_self) {
                     Ok(()) => {
-                        state.backlog.admit();
-                        self.settle(&mut state);
+                        state.buffer.admit_fetch();
+                        self.update_accounting(&mut state);
                         return true;
                     }
-                    Err(again) => again,
+                    Err(retry_at) => retry_at,
                 }
             };
             tokio::select! {
-                () = budget.freed() => {}
-                () = sleep_until(again) => {}
-                () = self.left.notified() => {}
+                () = budget.wait_for_release() => {}
+                () = sleep_until(retry_at) => {}
+                () = self.writer_wakeup.notified() => {}
             }
         }
     }
 
     /// Reads owed bodies from disk on a thread that may block.
-    async fn fetch(&self, owing: Vec<Owing>) -> io::Result<Vec<Piece>> {
-        let _permit = self.fetches.acquire().await.map_err(io::Error::other)?;
+    async fn fetch(&self, pending: Vec<PendingBodyReply>) -> io::Result<Vec<WriteChunk>> {
+        let _permit = self
+            .fetch_permits
+            .acquire()
+            .await
+            .map_err(io::Error::other)?;
         let read = tokio::task::spawn_blocking(move || {
-            let mut pieces = Vec::new();
-            let mut text = BytesMut::new();
-            for owing in owing {
-                let reply = owing.read().inspect_err(|error| {
-                    tracing::error!(job = %owing.job(), %error, "cannot read a job body");
+            let mut chunks = Vec::new();
+            let mut encoded = BytesMut::new();
+            for pending in pending {
+                let reply = pending.read().inspect_err(|error| {
+                    tracing::error!(job = %pending.job(), %error, "cannot read a job body");
                 })?;
-                if let Some(body) = replies::encode(&reply, &mut text) {
-                    pieces.push(Piece::Encoded(text.split()));
-                    pieces.push(Piece::Body(body));
-                    text.extend_from_slice(b"\r\n");
+                if let Some(body) = encode::append_reply(&reply, &mut encoded) {
+                    chunks.push(WriteChunk::Encoded(encoded.split()));
+                    chunks.push(WriteChunk::Body(body));
+                    encoded.extend_from_slice(b"\r\n");
                 }
             }
-            pieces.push(Piece::Encoded(text));
-            Ok(pieces)
+            chunks.push(WriteChunk::Encoded(encoded));
+            Ok(chunks)
         });
         read.await.map_err(io::Error::other)?
     }
 
     /// Brings budget and reader up to date after anything was queued or written.
-    fn settle(&self, state: &mut State) {
-        state.count_pipeline();
-        let (held, moved) = (state.backlog.held(), state.backlog.has_moved());
-        state.reservation.set(held, moved, &self.me);
-        if state.reader_waits && state.room() > 0 {
+    fn update_accounting(&self, state: &mut OutboxState) {
+        state.update_pipeline();
+        let (memory_bytes, progressed) =
+            (state.buffer.memory_bytes(), state.buffer.take_progress());
+        state
+            .budget_entry
+            .set(memory_bytes, progressed, &self.weak_self);
+        if state.reader_waits && state.available() > 0 {
             state.reader_waits = false;
-            self.room.notify_one();
+            self.reader_wakeup.notify_one();
         }
     }
 
@@ -307,11 +317,11 @@ impl Outbox {
     }
 
     /// Drops the socket and what waits; the node may hold the outbox a little longer.
-    pub(crate) fn hang_up(&self) {
+    pub(crate) fn disconnect(&self) {
         let mut state = self.state.lock();
-        state.backlog.end();
+        state.buffer.close();
         state.watches.set(0);
-        self.settle(&mut state);
+        self.update_accounting(&mut state);
     }
 }
 
@@ -320,27 +330,27 @@ impl ReplySink for Outbox {
         self.address
     }
 
-    fn deliver(&self, answers: &mut Vec<Answer>) {
+    fn deliver(&self, replies: &mut Vec<SessionReply>) {
         let mut state = self.state.lock();
-        state.unanswered = state.unanswered.saturating_sub(answers.len());
+        state.unanswered = state.unanswered.saturating_sub(replies.len());
         // Only the last call can be heavy, so when all are answered it is.
-        state.heavy &= state.unanswered > 0;
-        if state.backlog.is_over() {
-            answers.clear();
+        state.has_unbounded_reply &= state.unanswered > 0;
+        if state.buffer.is_closed() {
+            replies.clear();
             return;
         }
         let written = SCRATCH.with_borrow_mut(|scratch| {
             scratch.clear();
-            for answer in answers.drain(..) {
-                self.errors.note(&answer);
-                if let Answer::Watching(count) = &answer {
+            for reply in replies.drain(..) {
+                self.errors.record(&reply);
+                if let SessionReply::Watching(count) = &reply {
                     state.watches.set(*count);
                 }
-                state.backlog.queue(answer, scratch);
+                state.buffer.push_reply(reply, scratch);
             }
-            let written = match state.backlog.leaves(scratch) {
+            let written = match state.buffer.defer_write(scratch) {
                 true => None,
-                false => Some(state.backlog.flush_with(scratch)),
+                false => Some(state.buffer.flush_with(scratch)),
             };
             if scratch.capacity() > SCRATCH_BYTES_MAX {
                 *scratch = BytesMut::new();
@@ -351,26 +361,26 @@ impl ReplySink for Outbox {
             // Whoever writes settles, too.
             None => true,
             Some(written) => {
-                self.settle(&mut state);
-                written.is_err() || !state.backlog.is_empty() || state.is_over()
+                self.update_accounting(&mut state);
+                written.is_err() || !state.buffer.is_empty() || state.is_finished()
             }
         };
         drop(state);
         if wake {
-            self.left.notify_one();
+            self.writer_wakeup.notify_one();
         }
     }
 
-    fn close(&self, why: CloseReason) {
+    fn close(&self, reason: CloseReason) {
         let mut state = self.state.lock();
         // A client that has shut its sending side may have left input that is not read yet; the
         // connection is over when that is answered too.
-        if why == CloseReason::HalfClosed && !state.input_over {
+        if reason == CloseReason::HalfClosed && !state.input_ended {
             return;
         }
-        state.closing.get_or_insert(why);
+        state.close_reason.get_or_insert(reason);
         drop(state);
-        self.left.notify_one();
+        self.writer_wakeup.notify_one();
     }
 
     fn has_hung_up(&self) -> bool {
@@ -385,9 +395,9 @@ impl Evictable for Outbox {
         // The budget counts these bytes as free from now on, but one round of answers can evict thousands of
         // connections before any of their tasks runs. Waiting for the lock could deadlock.
         if let Some(mut state) = self.state.try_lock() {
-            state.backlog.end();
+            state.buffer.close();
         }
-        self.left.notify_one();
+        self.writer_wakeup.notify_one();
     }
 }
 

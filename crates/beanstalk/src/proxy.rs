@@ -46,16 +46,16 @@ pub(crate) async fn read_client_address(
                 Err(Error::BufferTooShort) => {}
                 Err(_) => return Err(HeaderError::Invalid),
             }
-            let (known, wanted) = (bytes.len(), least_length(&bytes));
+            let (have, wanted) = (bytes.len(), minimum_length(&bytes));
             if wanted > HEADER_BYTES_MAX {
                 return Err(HeaderError::TooLong);
             }
             // The header is complete, but too short for the addresses that it announces.
-            if wanted == known {
+            if wanted == have {
                 return Err(HeaderError::Invalid);
             }
             bytes.resize(wanted, 0);
-            stream.read_exact(&mut bytes[known..]).await?;
+            stream.read_exact(&mut bytes[have..]).await?;
         }
     };
     let result = timeout(HEADER_TIMEOUT, reading).await;
@@ -63,7 +63,7 @@ pub(crate) async fn read_client_address(
 }
 
 /// The shortest length that a header with this incomplete start can have.
-fn least_length(start: &[u8]) -> usize {
+fn minimum_length(start: &[u8]) -> usize {
     /// The fixed part of version 2 ends with the length of the rest.
     const FIXED_BYTES: usize = 16;
     match (start.first(), start.get(FIXED_BYTES - 2..FIXED_BYTES)) {
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_what_is_wrong_with_a_header() {
+    async fn an_error_names_what_is_wrong_with_the_header() {
         for (input, error) in [
             (Vec::new(), "closed"),
             (b"put 0 0 1 1\r\n".to_vec(), "no valid"),

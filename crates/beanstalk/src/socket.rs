@@ -16,7 +16,7 @@ use tokio::{
 };
 use trellis_tls::TlsSocket;
 
-use crate::door::KeepAlive;
+use crate::frontend::KeepAlive;
 
 /// A client's connection that no kernel knows: made up by a simulation. As with a socket, only one
 /// task waits for each thing at a time.
@@ -50,7 +50,7 @@ pub trait Stream: fmt::Debug + Send + Sync + 'static {
     fn poll_broken(&self, context: &mut Context<'_>) -> Poll<()>;
 
     /// Shuts the sending side, behind all that was written.
-    fn farewell(&self);
+    fn shutdown_write(&self);
 }
 
 /// A client's socket. Every operation takes `&self`, so that answers can be written from the
@@ -64,17 +64,17 @@ pub(crate) enum Socket {
     /// TCP with TLS above it.
     Tls(Box<TlsSocket>),
     /// None of the kernel's.
-    Other(Arc<dyn Stream>),
+    Simulated(Arc<dyn Stream>),
 }
 
 impl Socket {
     /// Sets what a client's socket has: no delay, keep-alive and user time-out, so that a vanished
     /// worker's wait or hold does not last (design 7).
-    pub(crate) fn prepare(&self, keep_alive: &KeepAlive) -> io::Result<()> {
+    pub(crate) fn configure(&self, keep_alive: &KeepAlive) -> io::Result<()> {
         let stream = match self {
             Self::Tcp(stream) => stream,
             Self::Tls(stream) => stream.tcp(),
-            Self::Unix(_) | Self::Other(_) => return Ok(()),
+            Self::Unix(_) | Self::Simulated(_) => return Ok(()),
         };
         stream.set_nodelay(true)?;
         let socket = SockRef::from(stream);
@@ -83,7 +83,7 @@ impl Socket {
             .with_interval(keep_alive.interval)
             .with_retries(keep_alive.probes);
         socket.set_tcp_keepalive(&probes)?;
-        socket.set_tcp_user_timeout(Some(keep_alive.gone_after()))
+        socket.set_tcp_user_timeout(Some(keep_alive.disconnect_timeout()))
     }
 
     /// Whether writing is work, and not for the thread on which answers come: it applies what everybody waits for.
@@ -97,7 +97,7 @@ impl Socket {
             Self::Tcp(stream) => stream.try_write(bytes),
             Self::Unix(stream) => stream.try_write(bytes),
             Self::Tls(stream) => stream.try_write_vectored(&[IoSlice::new(bytes)]),
-            Self::Other(stream) => stream.try_write(bytes),
+            Self::Simulated(stream) => stream.try_write(bytes),
         }
     }
 
@@ -107,7 +107,7 @@ impl Socket {
             Self::Tcp(stream) => stream.try_write_vectored(slices),
             Self::Unix(stream) => stream.try_write_vectored(slices),
             Self::Tls(stream) => stream.try_write_vectored(slices),
-            Self::Other(stream) => {
+            Self::Simulated(stream) => {
                 let first = slices.iter().find(|slice| !slice.is_empty());
                 first.map_or(Ok(0), |slice| stream.try_write(slice))
             }
@@ -119,10 +119,10 @@ impl Socket {
     /// A read that does not fill the buffer has emptied the socket. That is noted as if a second
     /// read had found nothing, so that the next wait for more needs no such read.
     pub(crate) fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
-        let room = buffer.capacity() - buffer.len();
+        let spare = buffer.capacity() - buffer.len();
         let mut drained = None;
-        let mut note = |read: io::Result<usize>| match read {
-            Ok(count) if count > 0 && count < room => {
+        let mut mark_drained = |read: io::Result<usize>| match read {
+            Ok(count) if count > 0 && count < spare => {
                 drained = Some(count);
                 Err(io::ErrorKind::WouldBlock.into())
             }
@@ -130,10 +130,14 @@ impl Socket {
         };
         let readable = Interest::READABLE;
         let read = match self {
-            Self::Tcp(stream) => stream.try_io(readable, || note(stream.try_read_buf(buffer))),
-            Self::Unix(stream) => stream.try_io(readable, || note(stream.try_read_buf(buffer))),
+            Self::Tcp(stream) => {
+                stream.try_io(readable, || mark_drained(stream.try_read_buf(buffer)))
+            }
+            Self::Unix(stream) => {
+                stream.try_io(readable, || mark_drained(stream.try_read_buf(buffer)))
+            }
             Self::Tls(stream) => return stream.try_read_buf(buffer),
-            Self::Other(stream) => return stream.try_read(buffer),
+            Self::Simulated(stream) => return stream.try_read(buffer),
         };
         drained.map_or(read, Ok)
     }
@@ -144,7 +148,7 @@ impl Socket {
             Self::Tcp(stream) => stream.writable().await,
             Self::Unix(stream) => stream.writable().await,
             Self::Tls(stream) => stream.writable().await,
-            Self::Other(stream) => {
+            Self::Simulated(stream) => {
                 poll_fn(|cx| stream.poll_writable(cx)).await;
                 Ok(())
             }
@@ -157,7 +161,7 @@ impl Socket {
             Self::Tcp(stream) => poll_fn(|cx| stream.poll_read_ready(cx)).await,
             Self::Unix(stream) => poll_fn(|cx| stream.poll_read_ready(cx)).await,
             Self::Tls(stream) => poll_fn(|cx| stream.tcp().poll_read_ready(cx)).await,
-            Self::Other(stream) => {
+            Self::Simulated(stream) => {
                 poll_fn(|cx| stream.poll_readable(cx)).await;
                 Ok(())
             }
@@ -169,23 +173,23 @@ impl Socket {
     /// The kernel reports both with the "read side closed" event (`EPOLLRDHUP`), and that is also
     /// part of what "priority" interest waits for; urgent data itself is not subscribed to, so
     /// nothing else wakes it. `true` if the connection is gone altogether.
-    pub(crate) async fn hung_up(&self) -> io::Result<bool> {
+    pub(crate) async fn wait_hung_up(&self) -> io::Result<bool> {
         let ready = match self {
             Self::Tcp(stream) => stream.ready(Interest::PRIORITY).await?,
             Self::Unix(stream) => stream.ready(Interest::PRIORITY).await?,
             Self::Tls(stream) => stream.tcp().ready(Interest::PRIORITY).await?,
-            Self::Other(stream) => return Ok(poll_fn(|cx| stream.poll_hung_up(cx)).await),
+            Self::Simulated(stream) => return Ok(poll_fn(|cx| stream.poll_hung_up(cx)).await),
         };
         Ok(ready.is_write_closed() || self.is_broken())
     }
 
     /// Waits until the connection is broken in both directions.
-    pub(crate) async fn broken(&self) -> io::Result<()> {
+    pub(crate) async fn wait_broken(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.ready(Interest::ERROR).await.map(drop),
             Self::Unix(stream) => stream.ready(Interest::ERROR).await.map(drop),
             Self::Tls(stream) => stream.tcp().ready(Interest::ERROR).await.map(drop),
-            Self::Other(stream) => {
+            Self::Simulated(stream) => {
                 poll_fn(|cx| stream.poll_broken(cx)).await;
                 Ok(())
             }
@@ -194,54 +198,54 @@ impl Socket {
 
     /// Whether an error is pending on the socket: the client's kernel has reset the connection.
     fn is_broken(&self) -> bool {
-        self.says(PollFlags::ERR | PollFlags::HUP)
+        self.has_events(PollFlags::ERR | PollFlags::HUP)
     }
 
     /// Whether the client has shut its sending side or is gone, as the kernel knows now; of a socket that
     /// is none of the kernel's, that it has not.
     pub(crate) fn has_hung_up(&self) -> bool {
-        self.says(PollFlags::ERR | PollFlags::HUP | PollFlags::RDHUP)
+        self.has_events(PollFlags::ERR | PollFlags::HUP | PollFlags::RDHUP)
     }
 
     /// Whether one of these events is there.
-    fn says(&self, events: PollFlags) -> bool {
+    fn has_events(&self, events: PollFlags) -> bool {
         let mut fds = match self {
             Self::Tcp(stream) => [PollFd::new(stream, events)],
             Self::Unix(stream) => [PollFd::new(stream, events)],
             Self::Tls(stream) => [PollFd::new(stream.tcp(), events)],
-            Self::Other(_) => return false,
+            Self::Simulated(_) => return false,
         };
-        let at_once = Timespec {
+        let no_wait = Timespec {
             tv_sec: 0,
             tv_nsec: 0,
         };
-        poll(&mut fds, Some(&at_once)).is_ok_and(|count| count > 0)
+        poll(&mut fds, Some(&no_wait)).is_ok_and(|count| count > 0)
             && fds[0].revents().intersects(events)
     }
 
     /// Says goodbye so that the client gets every byte written before: shuts the sending side and
     /// throws away what is unread (closing a socket with unread input would reset the connection,
     /// and a reset overtakes replies).
-    pub(crate) fn farewell(&self) {
-        let shut = match self {
+    pub(crate) fn close_gracefully(&self) {
+        let result = match self {
             Self::Tcp(stream) => SockRef::from(stream).shutdown(Shutdown::Write),
             Self::Unix(stream) => SockRef::from(stream).shutdown(Shutdown::Write),
             Self::Tls(stream) => {
-                stream.say_goodbye();
+                stream.send_close_notify();
                 SockRef::from(stream.tcp()).shutdown(Shutdown::Write)
             }
-            Self::Other(stream) => {
-                stream.farewell();
+            Self::Simulated(stream) => {
+                stream.shutdown_write();
                 return;
             }
         };
-        if shut.is_err() {
+        if result.is_err() {
             return;
         }
-        let mut waste = BytesMut::with_capacity(FAREWELL_BYTES);
-        for _ in 0..FAREWELL_READS {
-            waste.clear();
-            if !matches!(self.try_read_buf(&mut waste), Ok(1..)) {
+        let mut discarded = BytesMut::with_capacity(DISCARD_BYTES_PER_READ);
+        for _ in 0..DISCARD_READS_MAX {
+            discarded.clear();
+            if !matches!(self.try_read_buf(&mut discarded), Ok(1..)) {
                 break;
             }
         }
@@ -250,8 +254,8 @@ impl Socket {
 
 /// Unread bytes that a farewell throws away per read, and reads at most: a client that goes on
 /// sending behind its `quit` gets a reset.
-const FAREWELL_BYTES: usize = 16 * 1024;
-const FAREWELL_READS: usize = 64;
+const DISCARD_BYTES_PER_READ: usize = 16 * 1024;
+const DISCARD_READS_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {
@@ -263,18 +267,18 @@ mod tests {
 
     /// Linux ends a silent connection by the user time-out, however many probes are left.
     #[tokio::test]
-    async fn as_many_probes_are_sent_as_the_settings_say() {
-        let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let client = TcpStream::connect(port.local_addr().expect("bound")).await;
+    async fn the_user_timeout_covers_all_keepalive_probes() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let client = TcpStream::connect(listener.local_addr().expect("bound")).await;
         let client = Socket::Tcp(client.expect("it listens"));
-        let gone_after = |probes, user_timeout| {
+        let timeout_for = |probes, user_timeout| {
             let keep_alive = KeepAlive {
                 idle: Duration::from_secs(10),
                 interval: Duration::from_secs(5),
                 probes,
                 user_timeout: Duration::from_secs(user_timeout),
             };
-            client.prepare(&keep_alive).expect("it is open");
+            client.configure(&keep_alive).expect("it is open");
             let Socket::Tcp(client) = &client else {
                 unreachable!("made above");
             };
@@ -283,8 +287,8 @@ mod tests {
                 .expect("it is open");
             limit.expect("it is set").as_secs()
         };
-        assert_eq!(gone_after(2, 30), 30);
-        assert_eq!(gone_after(4, 30), 30);
-        assert_eq!(gone_after(10, 30), 60);
+        assert_eq!(timeout_for(2, 30), 30);
+        assert_eq!(timeout_for(4, 30), 30);
+        assert_eq!(timeout_for(10, 30), 60);
     }
 }

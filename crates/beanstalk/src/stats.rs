@@ -3,14 +3,14 @@ use std::{collections::hash_map::RandomState, hash::BuildHasher as _, sync::Once
 use bytes::Bytes;
 use trellis_node::{ServerStats, TubeStats};
 use trellis_queue::JobView;
-use trellis_wire::beanstalk::{Counted, yaml::Dict};
+use trellis_wire::beanstalk::{StatsCounter, yaml::Dict};
 
 /// `stats-job`: 14 keys in beanstalkd's order. Source: protocol 7.4.
 pub(crate) fn job(view: &JobView) -> Bytes {
     Dict::new()
         .number("id", view.id.0)
         .quoted("tube", view.tube.as_str())
-        .bare("state", view.state)
+        .unquoted("state", view.state)
         .number("pri", view.priority.0.into())
         .number("age", view.age_seconds)
         .number("delay", view.delay.0.into())
@@ -49,7 +49,7 @@ pub(crate) fn tube(stats: &TubeStats) -> Bytes {
 /// `stats`: 51 keys in beanstalkd's order, then Trellis' own. Source: protocol 7.2; design 8.
 pub(crate) fn server(stats: &ServerStats) -> Bytes {
     let ServerStats { view, counters, .. } = stats;
-    let process = Process::this();
+    let process = ProcessInfo::current();
     let (user_micros, system_micros) = cpu_micros();
     let mut dict = Dict::new();
     dict.number("current-jobs-urgent", view.urgent)
@@ -57,8 +57,8 @@ pub(crate) fn server(stats: &ServerStats) -> Bytes {
         .number("current-jobs-reserved", view.reserved)
         .number("current-jobs-delayed", view.delayed)
         .number("current-jobs-buried", view.buried);
-    for (counted, count) in Counted::ALL.iter().zip(counters.commands) {
-        dict.number(counted.key(), count);
+    for (counter, count) in StatsCounter::ALL.iter().zip(counters.commands) {
+        dict.number(counter.key(), count);
     }
     dict.number("job-timeouts", view.job_timeouts)
         .number("total-jobs", view.total_jobs)
@@ -79,8 +79,8 @@ pub(crate) fn server(stats: &ServerStats) -> Bytes {
         .number("binlog-records-migrated", 0)
         .number("binlog-records-written", 0)
         .number("binlog-max-size", BINLOG_BYTES_MAX)
-        .bare("draining", if stats.draining { "true" } else { "false" })
-        .bare("id", &process.id)
+        .unquoted("draining", if stats.draining { "true" } else { "false" })
+        .unquoted("id", &process.id)
         .quoted("hostname", &process.host_name)
         .quoted("os", &process.os)
         .quoted("platform", &process.platform);
@@ -89,13 +89,13 @@ pub(crate) fn server(stats: &ServerStats) -> Bytes {
         .number("trellis-members", stats.members)
         .quoted("trellis-silent-nodes", &stats.silent.join(" "))
         .number("trellis-job-bytes", view.job_bytes)
-        .bare(
+        .unquoted(
             "trellis-puts-refused",
             if view.puts_refused { "true" } else { "false" },
         )
         .number("trellis-feature-level", view.feature_level.into());
-    if let Some(silent) = &stats.silent_groups {
-        dict.quoted("trellis-silent-groups", &silent.join(" "));
+    if let Some(unresponsive) = &stats.silent_groups {
+        dict.quoted("trellis-silent-groups", &unresponsive.join(" "));
     }
     dict.finish()
 }
@@ -106,7 +106,7 @@ const VERSION: &str = concat!("trellis ", env!("CARGO_PKG_VERSION"));
 const BINLOG_BYTES_MAX: u64 = 10_485_760;
 
 /// What `stats` says of the process; it does not change.
-struct Process {
+struct ProcessInfo {
     pid: u64,
     /// Sixteen hexadecimal digits, different for every process.
     id: String,
@@ -115,10 +115,10 @@ struct Process {
     platform: String,
 }
 
-impl Process {
-    fn this() -> &'static Self {
-        static THIS: OnceLock<Process> = OnceLock::new();
-        THIS.get_or_init(|| {
+impl ProcessInfo {
+    fn current() -> &'static Self {
+        static CURRENT: OnceLock<ProcessInfo> = OnceLock::new();
+        CURRENT.get_or_init(|| {
             let system = rustix::system::uname();
             // The standard library seeds its hashers at random.
             let id = RandomState::new().hash_one(std::process::id());

@@ -11,16 +11,22 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
     let ["queues" | "queue", words @ ..] = words else {
         return None;
     };
-    let has = |flag: &str| words.iter().any(|it| it.split('=').next() == Some(flag));
-    let (command, rest, dropped): (&[&str], _, _) = match words {
-        ["consumer", "rotate-secret", rest @ ..] => match has("--overlap") {
+    let has_flag = |flag: &str| {
+        words
+            .iter()
+            .any(|argument| argument.split('=').next() == Some(flag))
+    };
+    let (command, rest, dropped_flag): (&[&str], _, _) = match words {
+        ["consumer", "rotate-secret", rest @ ..] => match has_flag("--overlap") {
             true => (&["webhooks", "rotate-secret"], rest, None),
             // There, the old secret stops signing immediately.
             false => (&["webhooks", "rotate-secret", "--overlap=0"], rest, None),
         },
-        ["consumer", rest @ ..] if has("--pull") => (&["webhooks", "remove"], rest, Some("--pull")),
+        ["consumer", rest @ ..] if has_flag("--pull") => {
+            (&["webhooks", "remove"], rest, Some("--pull"))
+        }
         ["consumer", rest @ ..] => (&["webhooks", "set"], rest, None),
-        ["ack", rest @ ..] if has("--retry") => (&["queues", "fail"], rest, Some("--retry")),
+        ["ack", rest @ ..] if has_flag("--retry") => (&["queues", "fail"], rest, Some("--retry")),
         ["dead-letters", "retry", rest @ ..] => (&["queues", "retry"], rest, None),
         ["dead-letters", "purge", rest @ ..] => (&["queues", "purge", "--state=dead"], rest, None),
         ["create" | "set", ..] => (&["queues"], words, None),
@@ -32,7 +38,7 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
             (Some(flag), "true" | "false") if SWITCHES.contains(&flag.as_str()) => {
                 flag.extend(["=", *word]);
             }
-            _ if dropped == Some(*word) => {}
+            _ if dropped_flag == Some(*word) => {}
             _ => line.push((*word).to_owned()),
         }
     }

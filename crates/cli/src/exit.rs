@@ -68,8 +68,8 @@ pub struct Failure {
 
 impl Failure {
     /// Prefixes the message with what the error concerns.
-    pub fn context(self, what: impl std::fmt::Display) -> Self {
-        Self::new(self.exit, format!("{what}: {}", self.message))
+    pub fn context(self, subject: impl std::fmt::Display) -> Self {
+        Self::new(self.exit, format!("{subject}: {}", self.message))
     }
 
     /// Creates an error.

@@ -15,7 +15,7 @@ use trellis_api::{
 
 use crate::{
     client::{Client, ClientError, queue_name},
-    output::{duration, message_count, notice},
+    output::{format_duration, message_count, notice},
     sqs_attributes::SQS,
 };
 
@@ -62,7 +62,7 @@ impl Impact {
                 message_count(now)
             ),
         };
-        let retention = duration(self.retention);
+        let retention = format_duration(self.retention);
         Some(format!(
             "{queue}: a retention of {retention} discards {about}{loss}"
         ))
@@ -117,7 +117,7 @@ pub fn preview(
     }
     let retention = change.settings.retention_s.flatten().map(u64::from);
     let result = client.call(&PreviewQueue::request(queue_name(queue)?, change.clone()));
-    let is_estimate = matches!(&result, Err(error) if error.is(Code::RouteNotFound));
+    let is_estimate = matches!(&result, Err(error) if error.has_code(Code::RouteNotFound));
     let Preview {
         discards,
         discards_soon,
@@ -127,18 +127,21 @@ pub fn preview(
     } = match result {
         Err(_) if is_estimate => {
             let consumer = json!(change.consumer);
-            let newer = ["outage_grace_s", "headers", "id_prefix"];
-            if let Some(field) = newer.into_iter().find(|it| consumer.get(it).is_some()) {
+            let newer_fields = ["outage_grace_s", "headers", "id_prefix"];
+            if let Some(field) = newer_fields
+                .into_iter()
+                .find(|name| consumer.get(name).is_some())
+            {
                 let detail =
                     format!("the node runs an older release, which does not support {field}");
                 return Err(Problem::malformed(field, detail).into());
             }
             match retention {
-                Some(retention) => estimate(client, queue, retention)?,
+                Some(retention) => estimate_discards(client, queue, retention)?,
                 None => Preview::default(),
             }
         }
-        Err(error) if error.is(Code::NotAllowed) && dry_run => {
+        Err(error) if error.has_code(Code::NotAllowed) && dry_run => {
             let reason = error.failure.message;
             notice(&format!("{queue}: not validated by the cluster: {reason}"));
             Preview::default()
@@ -157,7 +160,7 @@ pub fn preview(
 }
 
 /// Counts by the time of sending, which is all that a node without the preview route offers.
-fn estimate(client: &Client, queue: &str, retention: u64) -> Result<Preview, ClientError> {
+fn estimate_discards(client: &Client, queue: &str, retention: u64) -> Result<Preview, ClientError> {
     let older_than = |seconds: u64| -> Result<u64, ClientError> {
         let selection = NewSelection {
             filter: Filter {
@@ -167,7 +170,7 @@ fn estimate(client: &Client, queue: &str, retention: u64) -> Result<Preview, Cli
             ..NewSelection::default()
         };
         match client.call(&SelectMessages::request(queue_name(queue)?, selection)) {
-            Err(error) if error.is(Code::QueueNotFound) => Ok(0),
+            Err(error) if error.has_code(Code::QueueNotFound) => Ok(0),
             result => Ok(result?.parse()?.count),
         }
     };
@@ -215,7 +218,7 @@ pub fn dead_letter_order(
                         return Err(invalid(Code::QueueNotFound, reason));
                     }
                     // A token may send to a queue that it cannot read. The cluster checks the rest of the chain.
-                    Err(error) if error.is(Code::NotAllowed) => None,
+                    Err(error) if error.has_code(Code::NotAllowed) => None,
                     Err(error) => return Err(error),
                 },
             };

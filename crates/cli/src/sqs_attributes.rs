@@ -8,7 +8,7 @@ use trellis_api::sqs::{DELAY_SECONDS_MAX, FIFO_SUFFIX, MESSAGE_BYTES_MAX, WAIT_S
 /// The key of the SQS-only settings among the settings of a queue.
 pub(crate) const SQS: &str = "sqs";
 
-const NAMES: &str = "ContentBasedDeduplication, DeduplicationScope, DelaySeconds, FifoQueue, FifoThroughputLimit, \
+const ATTRIBUTE_NAMES: &str = "ContentBasedDeduplication, DeduplicationScope, DelaySeconds, FifoQueue, FifoThroughputLimit, \
     MaximumMessageSize, MessageRetentionPeriod, ReceiveMessageWaitTimeSeconds, RedrivePolicy or VisibilityTimeout";
 
 /// The settings that one attribute of `queue` stands for. Those of [`SQS`] are in an object of that name. As in SQS, any
@@ -21,15 +21,15 @@ pub(crate) fn translate(
     let text = value
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned);
-    let number = |allowed| number(name, &text, allowed);
-    let is_second = |words: [&str; 2]| {
-        let position = words
+    let number = |allowed| parse_number(name, &text, allowed);
+    let is_second_choice = |choices: [&str; 2]| {
+        let position = choices
             .iter()
-            .position(|word| word.eq_ignore_ascii_case(&text));
-        let invalid = || format!("{name} is {text:?}; expected {}", words.join(" or "));
+            .position(|choice| choice.eq_ignore_ascii_case(&text));
+        let invalid = || format!("{name} is {text:?}; expected {}", choices.join(" or "));
         position.map(|position| position == 1).ok_or_else(invalid)
     };
-    let flag = || is_second(["false", "true"]);
+    let flag = || is_second_choice(["false", "true"]);
     let settings = match name {
         "DelaySeconds" => json!({ SQS: { "delay_s": number(0..=DELAY_SECONDS_MAX)? } }),
         "ReceiveMessageWaitTimeSeconds" => {
@@ -54,12 +54,16 @@ pub(crate) fn translate(
         }
         "ContentBasedDeduplication" => json!({ SQS: { "content_dedup": flag()? } }),
         "DeduplicationScope" => {
-            json!({ SQS: { "dedup_per_group": is_second(["queue", "messageGroup"])? } })
+            json!({ SQS: { "dedup_per_group": is_second_choice(["queue", "messageGroup"])? } })
         }
         "FifoThroughputLimit" => {
-            json!({ SQS: { "throughput_per_group": is_second(["perQueue", "perMessageGroupId"])? } })
+            json!({ SQS: { "throughput_per_group": is_second_choice(["perQueue", "perMessageGroupId"])? } })
         }
-        _ => return Err(format!("unknown attribute {name:?}; expected {NAMES}")),
+        _ => {
+            return Err(format!(
+                "unknown attribute {name:?}; expected {ATTRIBUTE_NAMES}"
+            ));
+        }
     };
     Ok(settings.as_object().cloned().unwrap_or_default())
 }
@@ -68,11 +72,11 @@ pub(crate) fn translate(
 pub(crate) fn merge(
     settings: &mut Map<String, Value>,
     attribute: &str,
-    more: Map<String, Value>,
+    translated: Map<String, Value>,
 ) -> Result<(), String> {
-    for (key, value) in more {
+    for (key, value) in translated {
         match (settings.get_mut(&key), value) {
-            (Some(Value::Object(known)), Value::Object(parts)) => known.extend(parts),
+            (Some(Value::Object(existing)), Value::Object(parts)) => existing.extend(parts),
             (Some(_), _) => {
                 return Err(format!(
                     "{key} is set twice, the second time by {attribute}"
@@ -84,7 +88,7 @@ pub(crate) fn merge(
     Ok(())
 }
 
-fn number(name: &str, text: &str, allowed: RangeInclusive<u32>) -> Result<u32, String> {
+fn parse_number(name: &str, text: &str, allowed: RangeInclusive<u32>) -> Result<u32, String> {
     let number = text.parse().ok().filter(|number| allowed.contains(number));
     number.ok_or_else(|| {
         format!(
@@ -111,7 +115,7 @@ fn redrive_policy(source: &str, text: &str) -> Result<Value, String> {
     let count = count
         .as_str()
         .map_or_else(|| count.to_string(), str::to_owned);
-    let count = number("maxReceiveCount", &count, 1..=1_000)?;
+    let count = parse_number("maxReceiveCount", &count, 1..=1_000)?;
     let queue = policy.dead_letter_target_arn.rsplit(':').next();
     if queue.is_some_and(|queue| queue.ends_with(FIFO_SUFFIX) != source.ends_with(FIFO_SUFFIX)) {
         return Err(

@@ -31,16 +31,16 @@ pub fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
             "invalid duration {text:?}; expected a multiple of {unit:?}"
         ));
     }
-    u64::try_from(nanoseconds / unit.as_nanos()).map_err(|_| too_long(text))
+    u64::try_from(nanoseconds / unit.as_nanos()).map_err(|_| too_long_error(text))
 }
 
-fn too_long(text: &str) -> String {
+fn too_long_error(text: &str) -> String {
     format!("the duration {text:?} is too long")
 }
 
 /// A duration in seconds.
 pub(crate) fn seconds(text: &str) -> Result<u32, String> {
-    u32::try_from(duration_in(Duration::from_secs(1), text)?).map_err(|_| too_long(text))
+    u32::try_from(duration_in(Duration::from_secs(1), text)?).map_err(|_| too_long_error(text))
 }
 
 /// A positive duration in days.
@@ -48,7 +48,7 @@ pub fn days(text: &str) -> Result<u32, String> {
     let days = duration_in(Duration::from_secs(24 * 3_600), text)?;
     match u32::try_from(days) {
         Ok(0) => Err("expected at least one day".to_owned()),
-        days => days.map_err(|_| too_long(text)),
+        days => days.map_err(|_| too_long_error(text)),
     }
 }
 

@@ -14,14 +14,14 @@ use trellis_types::NodeId;
 ///
 /// Source: design 6 (a read needs a majority that was asked after it began).
 #[derive(Default)]
-pub(crate) struct Acks(Mutex<BTreeMap<NodeId, (u64, Instant)>>);
+pub(crate) struct AckTracker(Mutex<BTreeMap<NodeId, (u64, Instant)>>);
 
-impl Acks {
+impl AckTracker {
     /// `member` has accepted what was sent at `sent` in `term`.
-    pub(crate) fn accepted(&self, member: NodeId, term: u64, sent: Instant) {
+    pub(crate) fn record(&self, member: NodeId, term: u64, sent_at: Instant) {
         let mut acks = self.0.lock();
-        let newest = acks.entry(member).or_insert((term, sent));
-        *newest = (*newest).max((term, sent));
+        let latest = acks.entry(member).or_insert((term, sent_at));
+        *latest = (*latest).max((term, sent_at));
     }
 
     /// Whether a majority of each set of `voters` has accepted something that was sent in `term` and
@@ -31,18 +31,18 @@ impl Acks {
         voters: impl IntoIterator<Item = &'a BTreeSet<NodeId>>,
         me: NodeId,
         term: u64,
-        asked: Instant,
+        since: Instant,
     ) -> bool {
         let acks = self.0.lock();
-        let accepts = |member: &NodeId| {
+        let has_acked = |member: &NodeId| {
             *member == me
                 || acks
                     .get(member)
-                    .is_some_and(|(of, sent)| *of == term && *sent >= asked)
+                    .is_some_and(|(ack_term, sent_at)| *ack_term == term && *sent_at >= since)
         };
-        voters
-            .into_iter()
-            .all(|set| set.iter().filter(|member| accepts(member)).count() > set.len() / 2)
+        voters.into_iter().all(|node_set| {
+            node_set.iter().filter(|member| has_acked(member)).count() > node_set.len() / 2
+        })
     }
 }
 
@@ -54,53 +54,53 @@ mod tests {
 
     const ME: NodeId = NodeId(1);
 
-    fn set(ids: &[u64]) -> BTreeSet<NodeId> {
+    fn node_set(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId).collect()
     }
 
     /// Found on paper: after a pause an answer to what was sent before it is no support for a read
     /// that began after it, whatever is under way by then.
     #[test]
-    fn only_what_was_sent_after_the_question_counts() {
-        let (acks, asked) = (Acks::default(), Instant::now());
+    fn only_messages_sent_after_the_read_began_confirm_it() {
+        let (acks, read_start) = (AckTracker::default(), Instant::now());
         let (before, after) = (
-            asked - Duration::from_secs(3),
-            asked + Duration::from_millis(1),
+            read_start - Duration::from_secs(3),
+            read_start + Duration::from_millis(1),
         );
-        let voters = [set(&[1, 2, 3])];
-        acks.accepted(NodeId(2), 5, before);
-        acks.accepted(NodeId(3), 5, before);
-        assert!(!acks.has_majority(&voters, ME, 5, asked));
-        acks.accepted(NodeId(3), 5, after);
-        assert!(acks.has_majority(&voters, ME, 5, asked));
+        let voters = [node_set(&[1, 2, 3])];
+        acks.record(NodeId(2), 5, before);
+        acks.record(NodeId(3), 5, before);
+        assert!(!acks.has_majority(&voters, ME, 5, read_start));
+        acks.record(NodeId(3), 5, after);
+        assert!(acks.has_majority(&voters, ME, 5, read_start));
         assert!(
-            !acks.has_majority(&voters, ME, 6, asked),
-            "of a term before"
+            !acks.has_majority(&voters, ME, 6, read_start),
+            "the acknowledgements belong to an earlier term"
         );
-        acks.accepted(NodeId(3), 5, before);
+        acks.record(NodeId(3), 5, before);
         assert!(
-            acks.has_majority(&voters, ME, 5, asked),
-            "an older answer that comes late takes nothing back"
+            acks.has_majority(&voters, ME, 5, read_start),
+            "a late response to an older message changes nothing"
         );
     }
 
     #[test]
-    fn while_members_change_both_sets_are_asked() {
-        let (acks, asked) = (Acks::default(), Instant::now());
-        let voters = [set(&[1, 2, 3]), set(&[1, 4, 5])];
-        acks.accepted(NodeId(2), 1, asked);
-        assert!(!acks.has_majority(&voters, ME, 1, asked));
-        acks.accepted(NodeId(5), 1, asked);
-        assert!(acks.has_majority(&voters, ME, 1, asked));
+    fn a_joint_membership_needs_acks_from_both_sets() {
+        let (acks, read_start) = (AckTracker::default(), Instant::now());
+        let voters = [node_set(&[1, 2, 3]), node_set(&[1, 4, 5])];
+        acks.record(NodeId(2), 1, read_start);
+        assert!(!acks.has_majority(&voters, ME, 1, read_start));
+        acks.record(NodeId(5), 1, read_start);
+        assert!(acks.has_majority(&voters, ME, 1, read_start));
     }
 
     #[test]
-    fn the_only_voter_has_its_own_support() {
-        let (acks, asked) = (Acks::default(), Instant::now());
-        assert!(acks.has_majority(&[set(&[1])], ME, 1, asked));
+    fn a_single_voter_is_its_own_majority() {
+        let (acks, read_start) = (AckTracker::default(), Instant::now());
+        assert!(acks.has_majority(&[node_set(&[1])], ME, 1, read_start));
         assert!(
-            !acks.has_majority(&[set(&[2])], ME, 1, asked),
-            "a leader that is removed is no voter"
+            !acks.has_majority(&[node_set(&[2])], ME, 1, read_start),
+            "a removed leader does not count toward the majority"
         );
     }
 }

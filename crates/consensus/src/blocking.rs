@@ -5,20 +5,20 @@ use std::{
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-static IN_PLACE: AtomicBool = AtomicBool::new(false);
+static RUN_INLINE: AtomicBool = AtomicBool::new(false);
 
 /// From now on everything that may block is done at once where it is asked for, in this process:
 /// for a simulation, whose disk never blocks and whose order of events must not depend on threads.
-pub fn work_in_place() {
-    IN_PLACE.store(true, Ordering::Relaxed);
+pub fn run_blocking_inline() {
+    RUN_INLINE.store(true, Ordering::Relaxed);
 }
 
 /// Runs `work`, which may take long, where it is asked for, while the other tasks of this thread
 /// go on on another one.
-pub(crate) fn long<T>(work: impl FnOnce() -> T) -> T {
-    let elsewhere = Handle::try_current()
+pub(crate) fn run_long_work<T>(work: impl FnOnce() -> T) -> T {
+    let is_multi_thread = Handle::try_current()
         .is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if elsewhere && !IN_PLACE.load(Ordering::Relaxed) {
+    if is_multi_thread && !RUN_INLINE.load(Ordering::Relaxed) {
         tokio::task::block_in_place(work)
     } else {
         work()
@@ -33,11 +33,11 @@ pub(crate) fn long<T>(work: impl FnOnce() -> T) -> T {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    if IN_PLACE.load(Ordering::Relaxed) {
+    if RUN_INLINE.load(Ordering::Relaxed) {
         return work();
     }
     match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
+        Ok(result) => result,
         // The runtime ends, and this task with it: nothing is to be concluded from that.
         Err(error) if error.is_cancelled() => std::future::pending().await,
         Err(error) => Err(io::Error::other(error)),

@@ -16,7 +16,7 @@ pub struct VoterClock {
     /// What it told.
     pub clock: pb::Clock,
     /// When that arrived, on this node's monotonic clock.
-    pub heard: Instant,
+    pub received_at: Instant,
 }
 
 /// Terms of which answers are kept: a candidate asks for one at a time.
@@ -26,39 +26,39 @@ const TERMS_KEPT: usize = 4;
 ///
 /// Source: design 4 and 15.
 #[derive(Default)]
-pub(crate) struct Clocks {
-    own: Mutex<Option<ClockSource>>,
-    heard: Mutex<BTreeMap<u64, BTreeMap<NodeId, VoterClock>>>,
+pub(crate) struct ElectionClocks {
+    source: Mutex<Option<ClockSource>>,
+    by_term: Mutex<BTreeMap<u64, BTreeMap<NodeId, VoterClock>>>,
 }
 
-impl Clocks {
-    pub(crate) fn tell_with(&self, source: ClockSource) {
-        *self.own.lock() = Some(source);
+impl ElectionClocks {
+    pub(crate) fn set_source(&self, source: ClockSource) {
+        *self.source.lock() = Some(source);
     }
 
-    pub(crate) fn tell(&self) -> Option<pb::Clock> {
-        let source = self.own.lock().clone();
+    pub(crate) fn local_clock(&self) -> Option<pb::Clock> {
+        let source = self.source.lock().clone();
         source.map(|source| source())
     }
 
     /// `node` told this just now.
-    pub(crate) fn heard(&self, term: u64, node: NodeId, clock: pb::Clock) {
-        let told = VoterClock {
+    pub(crate) fn record(&self, term: u64, node: NodeId, clock: pb::Clock) {
+        let voter_clock = VoterClock {
             node,
             clock,
-            heard: tokio::time::Instant::now().into_std(),
+            received_at: tokio::time::Instant::now().into_std(),
         };
-        let mut heard = self.heard.lock();
-        heard.entry(term).or_default().insert(node, told);
-        while heard.len() > TERMS_KEPT {
-            heard.pop_first();
+        let mut by_term = self.by_term.lock();
+        by_term.entry(term).or_default().insert(node, voter_clock);
+        while by_term.len() > TERMS_KEPT {
+            by_term.pop_first();
         }
     }
 
-    pub(crate) fn of_term(&self, term: u64) -> Vec<VoterClock> {
-        let heard = self.heard.lock();
-        let told = heard.get(&term).into_iter().flat_map(BTreeMap::values);
-        told.copied().collect()
+    pub(crate) fn for_term(&self, term: u64) -> Vec<VoterClock> {
+        let by_term = self.by_term.lock();
+        let clocks = by_term.get(&term).into_iter().flat_map(BTreeMap::values);
+        clocks.copied().collect()
     }
 }
 
@@ -68,19 +68,19 @@ mod tests {
 
     #[test]
     fn only_the_newest_terms_are_kept() {
-        let clocks = Clocks::default();
+        let clocks = ElectionClocks::default();
         for term in 1..=10 {
-            clocks.heard(
+            clocks.record(
                 term,
                 NodeId(1),
                 pb::Clock {
-                    sampled: term,
+                    last_ping: term,
                     ..Default::default()
                 },
             );
         }
-        assert!(clocks.of_term(6).is_empty());
-        assert_eq!(clocks.of_term(10)[0].clock.sampled, 10);
-        assert!(clocks.tell().is_none());
+        assert!(clocks.for_term(6).is_empty());
+        assert_eq!(clocks.for_term(10)[0].clock.last_ping, 10);
+        assert!(clocks.local_clock().is_none());
     }
 }

@@ -11,8 +11,8 @@ use tonic::Status;
 
 use crate::{
     Position, StateStore,
-    front::stopped,
-    raft::{LogId, StateMachine, TypeConfig, VoteOf},
+    inbound::stopped_status,
+    raft::{LogId, RaftVote, StateMachine, TypeConfig},
 };
 
 #[derive(Clone)]
@@ -20,7 +20,7 @@ pub(crate) struct CommitGuard {
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) store: Arc<dyn StateStore>,
     /// What this node knew to be committed when it started. Raft's metrics are empty until its task runs.
-    pub(crate) at_start: Option<LogId>,
+    pub(crate) committed_at_start: Option<LogId>,
 }
 
 impl CommitGuard {
@@ -28,36 +28,40 @@ impl CommitGuard {
     /// proves that its log lacks a committed entry.
     pub(crate) async fn check(
         &self,
-        vote: VoteOf,
+        vote: RaftVote,
         ids: impl Iterator<Item = LogId>,
     ) -> Result<(), Status> {
-        let known = self.raft.data_metrics().borrow_watched().local_committed;
-        let conflict = known.max(self.at_start).and_then(|committed| {
-            let mut ids = ids;
-            Some((committed, ids.find(|id| contradicts(*id, committed))?))
-        });
-        let Some((committed, theirs)) = conflict else {
+        let local_committed = self.raft.data_metrics().borrow_watched().local_committed;
+        let conflict = local_committed
+            .max(self.committed_at_start)
+            .and_then(|committed| {
+                let mut ids = ids;
+                Some((committed, ids.find(|id| contradicts(*id, committed))?))
+            });
+        let Some((committed, conflicting)) = conflict else {
             return Ok(());
         };
         // A deposed leader may have entries that were never committed. Raft rejects its request.
-        let is_current = self.raft.with_raft_state(move |it| vote >= *it.vote_ref());
-        if !is_current.await.map_err(stopped)? {
+        let is_current = self
+            .raft
+            .with_raft_state(move |state| vote >= *state.vote_ref());
+        if !is_current.await.map_err(stopped_status)? {
             return Ok(());
         }
-        let why = format!(
+        let reason = format!(
             "the cluster has lost committed entries that this node still has: entry {} is committed, but the leader's \
              log has entry {}",
             Position::from(committed),
-            Position::from(theirs),
+            Position::from(conflicting),
         );
-        self.store.preserve(&why);
-        Err(Status::data_loss(why))
+        self.store.on_lost_commits(&reason);
+        Err(Status::data_loss(reason))
     }
 }
 
 /// Whether no log can contain both entries. Within one log, IDs increase with the index.
-fn contradicts(one: LogId, other: LogId) -> bool {
-    one.cmp(&other) != one.index.cmp(&other.index)
+fn contradicts(a: LogId, b: LogId) -> bool {
+    a.cmp(&b) != a.index.cmp(&b.index)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 use trellis_types::NodeId;
 
-use crate::TooNew;
+use crate::UnsupportedLevelError;
 
 /// Why Raft could not be built.
 #[derive(Debug, thiserror::Error)]
@@ -13,7 +13,7 @@ pub enum BuildError {
     Storage(String),
     /// The log to be replayed goes beyond what this binary understands.
     #[error(transparent)]
-    TooNew(#[from] TooNew),
+    UnsupportedLevel(#[from] UnsupportedLevelError),
 }
 
 /// Why a proposal has no result.
@@ -28,7 +28,7 @@ pub enum ProposeError {
     },
     /// It was appended and leadership was lost: it may still be committed.
     #[error("the outcome of the proposal is unknown")]
-    Unknown,
+    OutcomeUnknown,
     /// Raft does not run.
     #[error("raft has stopped")]
     Stopped,
@@ -65,7 +65,7 @@ pub enum ChangeError {
     Refused(String),
     /// Leadership was lost meanwhile: it may still happen.
     #[error("the outcome of the change is unknown")]
-    Unknown,
+    OutcomeUnknown,
     /// Raft does not run.
     #[error("raft has stopped")]
     Stopped,

@@ -1,8 +1,8 @@
 use std::{fmt::Display, sync::OnceLock};
 
-type Hook = Box<dyn Fn(&str) + Send + Sync>;
+type FailStopHook = Box<dyn Fn(&str) + Send + Sync>;
 
-static HOOK: OnceLock<Hook> = OnceLock::new();
+static HOOK: OnceLock<FailStopHook> = OnceLock::new();
 
 /// Exit code of a process whose disk failed (`EX_IOERR`).
 pub const FAIL_STOP_EXIT_CODE: i32 = 74;
@@ -10,7 +10,7 @@ pub const FAIL_STOP_EXIT_CODE: i32 = 74;
 /// Says what happens when the disk fails, once per process: the first call counts. The hook should
 /// not return; without one a line goes to standard error and the process exits with
 /// [`FAIL_STOP_EXIT_CODE`].
-pub fn on_fail_stop(hook: impl Fn(&str) + Send + Sync + 'static) {
+pub fn set_fail_stop_hook(hook: impl Fn(&str) + Send + Sync + 'static) {
     let _ = HOOK.set(Box::new(hook));
 }
 

@@ -7,11 +7,11 @@ use std::{
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::BoxStream};
 use tonic::{Code, Response, Status};
 use trellis_rpc::{
-    Lane, PeerChannel, Peers,
+    ChannelKind, PeerChannel, Peers,
     pb::{self, raft_client::RaftClient},
 };
 
-use crate::{Answered, Member, Transport, TransportError};
+use crate::{Member, Transport, TransportError, TransportResult};
 
 /// Raft's messages over gRPC: log entries, heartbeats and snapshots on connections of their own.
 #[derive(Clone)]
@@ -26,20 +26,20 @@ impl GrpcTransport {
     }
 
     /// Asks one question on `lane`.
-    fn ask<T, F>(
+    fn call_peer<T, F>(
         &self,
         to: &Member,
-        lane: Lane,
+        channel_kind: ChannelKind,
         call: impl FnOnce(RaftClient<PeerChannel>) -> F + Send + 'static,
-    ) -> BoxFuture<'static, Answered<T>>
+    ) -> BoxFuture<'static, TransportResult<T>>
     where
         T: Send + 'static,
         F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
-        let client = self.peers.raft(to.id, &to.address, lane);
+        let client = self.peers.raft_client(to.id, &to.address, channel_kind);
         async move {
-            let client = client.map_err(failure)?;
-            Ok(call(client).await.map_err(failure)?.into_inner())
+            let client = client.map_err(transport_error)?;
+            Ok(call(client).await.map_err(transport_error)?.into_inner())
         }
         .boxed()
     }
@@ -50,19 +50,26 @@ impl Transport for GrpcTransport {
         &self,
         to: &Member,
         requests: BoxStream<'static, pb::AppendRequest>,
-    ) -> BoxFuture<'static, Answered<BoxStream<'static, Answered<pb::AppendReply>>>> {
-        let call = self.ask(to, Lane::Append, move |mut client| async move {
-            client.append(Outgoing(requests)).await
+    ) -> BoxFuture<'static, TransportResult<BoxStream<'static, TransportResult<pb::AppendReply>>>>
+    {
+        let call = self.call_peer(to, ChannelKind::Append, move |mut client| async move {
+            client.append(RequestStream(requests)).await
         });
-        async move { Ok(call.await?.map(|reply| reply.map_err(failure)).boxed()) }.boxed()
+        async move {
+            Ok(call
+                .await?
+                .map(|reply| reply.map_err(transport_error))
+                .boxed())
+        }
+        .boxed()
     }
 
     fn heartbeat(
         &self,
         to: &Member,
         request: pb::AppendRequest,
-    ) -> BoxFuture<'static, Answered<pb::AppendReply>> {
-        self.ask(to, Lane::Heartbeat, move |mut client| async move {
+    ) -> BoxFuture<'static, TransportResult<pb::AppendReply>> {
+        self.call_peer(to, ChannelKind::Heartbeat, move |mut client| async move {
             client.heartbeat(request).await
         })
     }
@@ -71,8 +78,8 @@ impl Transport for GrpcTransport {
         &self,
         to: &Member,
         request: pb::VoteRequest,
-    ) -> BoxFuture<'static, Answered<pb::VoteReply>> {
-        self.ask(to, Lane::Heartbeat, move |mut client| async move {
+    ) -> BoxFuture<'static, TransportResult<pb::VoteReply>> {
+        self.call_peer(to, ChannelKind::Heartbeat, move |mut client| async move {
             client.vote(request).await
         })
     }
@@ -81,8 +88,8 @@ impl Transport for GrpcTransport {
         &self,
         to: &Member,
         request: pb::VoteRequest,
-    ) -> BoxFuture<'static, Answered<pb::VoteReply>> {
-        self.ask(to, Lane::Heartbeat, move |mut client| async move {
+    ) -> BoxFuture<'static, TransportResult<pb::VoteReply>> {
+        self.call_peer(to, ChannelKind::Heartbeat, move |mut client| async move {
             client.pre_vote(request).await
         })
     }
@@ -91,19 +98,26 @@ impl Transport for GrpcTransport {
         &self,
         to: &Member,
         parts: BoxStream<'static, pb::SnapshotPart>,
-    ) -> BoxFuture<'static, Answered<BoxStream<'static, Answered<pb::SnapshotReply>>>> {
-        let call = self.ask(to, Lane::Snapshot, move |mut client| async move {
-            client.snapshot(Outgoing(parts)).await
+    ) -> BoxFuture<'static, TransportResult<BoxStream<'static, TransportResult<pb::SnapshotReply>>>>
+    {
+        let call = self.call_peer(to, ChannelKind::Snapshot, move |mut client| async move {
+            client.snapshot(RequestStream(parts)).await
         });
-        async move { Ok(call.await?.map(|reply| reply.map_err(failure)).boxed()) }.boxed()
+        async move {
+            Ok(call
+                .await?
+                .map(|reply| reply.map_err(transport_error))
+                .boxed())
+        }
+        .boxed()
     }
 
     fn transfer_leader(
         &self,
         to: &Member,
         request: pb::TransferRequest,
-    ) -> BoxFuture<'static, Answered<pb::TransferReply>> {
-        self.ask(to, Lane::Heartbeat, move |mut client| async move {
+    ) -> BoxFuture<'static, TransportResult<pb::TransferReply>> {
+        self.call_peer(to, ChannelKind::Heartbeat, move |mut client| async move {
             client.transfer_leader(request).await
         })
     }
@@ -111,9 +125,9 @@ impl Transport for GrpcTransport {
 
 /// A stream with a name: the compiler cannot see that a boxed one may be sent, deep inside tonic's
 /// futures.
-struct Outgoing<T>(BoxStream<'static, T>);
+struct RequestStream<T>(BoxStream<'static, T>);
 
-impl<T> Stream for Outgoing<T> {
+impl<T> Stream for RequestStream<T> {
     type Item = T;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
@@ -122,13 +136,13 @@ impl<T> Stream for Outgoing<T> {
 }
 
 /// A refusal or a missing connection wants a pause; what broke underway does not.
-fn failure(status: Status) -> TransportError {
-    let why = format!("{:?}: {}", status.code(), status.message());
+fn transport_error(status: Status) -> TransportError {
+    let reason = format!("{:?}: {}", status.code(), status.message());
     match status.code() {
         Code::DeadlineExceeded => TransportError::Timeout,
         Code::Cancelled | Code::Unknown | Code::Internal | Code::Aborted => {
-            TransportError::Broken(why)
+            TransportError::Broken(reason)
         }
-        _ => TransportError::Unreachable(why),
+        _ => TransportError::Unreachable(reason),
     }
 }

@@ -5,51 +5,52 @@
 //! bytes until they are applied. See design 3, 5, 8, 10, 12, 14, 15.
 
 mod acks;
-mod archive;
 mod blocking;
 mod clocks;
 mod committed;
-mod consensus;
+mod disk_quota;
 mod errors;
 mod fail_stop;
-mod front;
+mod feature_level;
 mod grpc;
-mod listener;
+mod handle;
+mod history;
+mod inbound;
 mod member;
-pub mod memory;
 mod metrics;
+mod observer;
 mod payload;
+mod proposal;
 pub mod raft;
-mod reads;
-mod receipt;
-mod reception;
+mod read_index;
 mod role;
-mod room;
 mod service;
 mod settings;
-mod state;
-mod too_new;
+mod snapshot_receive;
+mod storage;
+pub mod testing;
 mod transport;
 
-pub use archive::Archive;
-pub use blocking::{blocking, work_in_place};
+pub use blocking::{blocking, run_blocking_inline};
 pub use clocks::{ClockSource, VoterClock};
-pub use consensus::Consensus;
+pub use disk_quota::DiskQuota;
 pub use errors::{BuildError, ChangeError, Elapsed, ProposeError, ReadError};
-pub use fail_stop::{FAIL_STOP_EXIT_CODE, fail_stop, on_fail_stop};
-pub use front::Front;
+pub use fail_stop::{FAIL_STOP_EXIT_CODE, fail_stop, set_fail_stop_hook};
+pub use feature_level::UnsupportedLevelError;
 pub use grpc::GrpcTransport;
-pub use listener::Listener;
+pub use handle::Consensus;
+pub use history::HistorySource;
+pub use inbound::RaftInbound;
 pub use member::{Member, Membership, Position};
 pub use metrics::{PeerProgress, RaftMetrics};
+pub use observer::ApplyObserver;
 pub use payload::Payload;
-pub use receipt::Receipt;
+pub use proposal::Proposal;
 pub use role::Role;
-pub use room::Room;
 pub use service::RaftService;
 pub use settings::ConsensusSettings;
-pub use state::{
-    Bodies, KeptBody, Loaded, Owed, Snapshot, SnapshotFile, SnapshotReceiver, StateStore,
+pub use storage::{
+    BodySource, BodyStore, LoadedState, PinnedBody, Snapshot, SnapshotFile, SnapshotReceiver,
+    StateStore,
 };
-pub use too_new::TooNew;
-pub use transport::{Answered, Transport, TransportError};
+pub use transport::{Transport, TransportError, TransportResult};

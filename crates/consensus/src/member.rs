@@ -47,7 +47,7 @@ pub struct Membership {
 impl Membership {
     /// Whether `node` votes, in any of the sets.
     pub fn is_voter(&self, node: NodeId) -> bool {
-        self.voters.iter().any(|set| set.contains(&node))
+        self.voters.iter().any(|node_set| node_set.contains(&node))
     }
 
     /// Whether a change is under way.
@@ -66,7 +66,7 @@ impl Membership {
             && self
                 .voters
                 .iter()
-                .all(|set| set.intersection(nodes).count() > set.len() / 2)
+                .all(|node_set| node_set.intersection(nodes).count() > node_set.len() / 2)
     }
 }
 
@@ -74,31 +74,31 @@ impl Membership {
 mod tests {
     use super::*;
 
-    fn set(ids: &[u64]) -> BTreeSet<NodeId> {
+    fn node_set(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId).collect()
     }
 
     #[test]
     fn a_joint_membership_needs_a_majority_of_both_sets() {
         let membership = Membership {
-            voters: vec![set(&[1, 2, 3]), set(&[2, 3, 4])],
+            voters: vec![node_set(&[1, 2, 3]), node_set(&[2, 3, 4])],
             ..Membership::default()
         };
-        assert!(membership.is_majority(&set(&[2, 3])));
-        assert!(!membership.is_majority(&set(&[1, 2])));
-        assert!(!Membership::default().is_majority(&set(&[1])));
-        assert_eq!(membership.all_voters(), set(&[1, 2, 3, 4]));
+        assert!(membership.is_majority(&node_set(&[2, 3])));
+        assert!(!membership.is_majority(&node_set(&[1, 2])));
+        assert!(!Membership::default().is_majority(&node_set(&[1])));
+        assert_eq!(membership.all_voters(), node_set(&[1, 2, 3, 4]));
     }
 
     #[test]
     fn positions_are_ordered_by_term_then_leader_then_index() {
-        let at = |term, leader, index| Position {
+        let position = |term, leader, index| Position {
             term,
             leader: NodeId(leader),
             index,
         };
-        assert!(at(2, 1, 1) > at(1, 9, 9));
-        assert!(at(2, 2, 1) > at(2, 1, 9));
-        assert!(at(2, 2, 2) > at(2, 2, 1));
+        assert!(position(2, 1, 1) > position(1, 9, 9));
+        assert!(position(2, 2, 1) > position(2, 1, 9));
+        assert!(position(2, 2, 2) > position(2, 2, 1));
     }
 }

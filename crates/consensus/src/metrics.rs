@@ -33,5 +33,5 @@ pub struct PeerProgress {
     /// The last entry that surely lies on its disk as on the leader's.
     pub matched: Option<u64>,
     /// How long ago the newest message was sent that it has acknowledged.
-    pub acked_age: Option<Duration>,
+    pub ack_age: Option<Duration>,
 }

@@ -8,13 +8,13 @@ use trellis_types::Timestamp;
 #[derive(Clone, Default, PartialEq)]
 pub struct Payload {
     /// Cluster time.
-    pub at: Timestamp,
+    pub timestamp: Timestamp,
     /// Batches in the order the leader took them, each as
     /// [`check_batch`](trellis_rpc::queue::check_batch) has passed it.
     pub batches: Vec<Bytes>,
     /// The leader's own commands, each as [`encode_leader`](trellis_rpc::queue::encode_leader) made
     /// it. They are carried out before the batches.
-    pub leader: Vec<Bytes>,
+    pub leader_commands: Vec<Bytes>,
 }
 
 impl Payload {
@@ -22,7 +22,7 @@ impl Payload {
     pub fn bytes(&self) -> usize {
         self.batches
             .iter()
-            .chain(&self.leader)
+            .chain(&self.leader_commands)
             .map(Bytes::len)
             .sum()
     }
@@ -31,15 +31,15 @@ impl Payload {
 impl fmt::Display for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            at,
+            timestamp,
             batches,
-            leader,
+            leader_commands,
         } = self;
-        let (batches, leader) = (batches.len(), leader.len());
+        let (batches, leader_commands) = (batches.len(), leader_commands.len());
         write!(
             f,
-            "{batches} batches and {leader} leader commands at {} ms",
-            at.0
+            "{batches} batches and {leader_commands} leader commands at {} ms",
+            timestamp.0
         )
     }
 }

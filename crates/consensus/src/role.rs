@@ -34,7 +34,7 @@ pub enum Role {
 
 impl Role {
     /// The term, if it leads.
-    pub fn leads(self) -> Option<u64> {
+    pub fn leader_term(self) -> Option<u64> {
         match self {
             Self::Leader { term } => Some(term),
             _ => None,
@@ -42,7 +42,7 @@ impl Role {
     }
 
     /// Whom it follows, if it knows a leader that is another one.
-    pub fn follows(self) -> Option<NodeId> {
+    pub fn followed_leader(self) -> Option<NodeId> {
         match self {
             Self::Follower { leader, .. } | Self::Learner { leader, .. } => leader,
             _ => None,

@@ -1,23 +1,23 @@
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 use trellis_rpc::{
-    MESSAGE_BYTES_MAX,
+    GRPC_MESSAGE_BYTES_MAX,
     pb::{self, raft_server::RaftServer},
 };
 
-use crate::Front;
+use crate::RaftInbound;
 
-type Reply<T> = Result<Response<T>, Status>;
+type GrpcResult<T> = Result<Response<T>, Status>;
 
 /// [`Front`] as a gRPC service.
 #[derive(Clone)]
-pub struct RaftService(Front);
+pub struct RaftService(RaftInbound);
 
 impl RaftService {
-    pub(crate) fn server(front: Front) -> RaftServer<Self> {
-        RaftServer::new(Self(front))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    pub(crate) fn server(inbound: RaftInbound) -> RaftServer<Self> {
+        RaftServer::new(Self(inbound))
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX)
     }
 }
 
@@ -29,33 +29,33 @@ impl pb::raft_server::Raft for RaftService {
     async fn append(
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
-    ) -> Reply<Self::AppendStream> {
+    ) -> GrpcResult<Self::AppendStream> {
         Ok(Response::new(self.0.append(request.into_inner())?))
     }
 
-    async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> Reply<pb::AppendReply> {
+    async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> GrpcResult<pb::AppendReply> {
         Ok(Response::new(self.0.heartbeat(request.into_inner()).await?))
     }
 
-    async fn vote(&self, request: Request<pb::VoteRequest>) -> Reply<pb::VoteReply> {
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> GrpcResult<pb::VoteReply> {
         Ok(Response::new(self.0.vote(request.into_inner()).await?))
     }
 
-    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Reply<pb::VoteReply> {
+    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> GrpcResult<pb::VoteReply> {
         Ok(Response::new(self.0.pre_vote(request.into_inner()).await?))
     }
 
     async fn snapshot(
         &self,
         request: Request<Streaming<pb::SnapshotPart>>,
-    ) -> Reply<Self::SnapshotStream> {
+    ) -> GrpcResult<Self::SnapshotStream> {
         Ok(Response::new(self.0.snapshot(request.into_inner())?))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferRequest>,
-    ) -> Reply<pb::TransferReply> {
+    ) -> GrpcResult<pb::TransferReply> {
         Ok(Response::new(
             self.0.transfer_leader(request.into_inner()).await?,
         ))

@@ -16,11 +16,11 @@ pub struct ConsensusSettings {
     /// A follower that does not answer an append for this long has lost the stream.
     pub append_timeout: Duration,
     /// A snapshot of which no part moves for this long has failed.
-    pub snapshot_stall: Duration,
+    pub snapshot_stall_timeout: Duration,
     /// A follower that has got all parts of a snapshot may sync and load it for this long.
-    pub snapshot_install: Duration,
+    pub snapshot_install_timeout: Duration,
     /// Bytes a second that one snapshot is sent with at most, so that it starves nobody.
-    pub snapshot_rate: u64,
+    pub snapshot_bytes_per_second: u64,
     /// A read index takes at most this long.
     pub read_timeout: Duration,
     /// A change of the membership whose fate is not known after this long counts as unknown.
@@ -34,9 +34,9 @@ impl Default for ConsensusSettings {
             election_min: Duration::from_millis(500),
             election_max: Duration::from_millis(900),
             append_timeout: Duration::from_secs(3),
-            snapshot_stall: Duration::from_secs(30),
-            snapshot_install: Duration::from_secs(600),
-            snapshot_rate: 128 * 1024 * 1024,
+            snapshot_stall_timeout: Duration::from_secs(30),
+            snapshot_install_timeout: Duration::from_secs(600),
+            snapshot_bytes_per_second: 128 * 1024 * 1024,
             read_timeout: Duration::from_secs(1),
             change_timeout: Duration::from_secs(30),
         }
@@ -51,7 +51,7 @@ const PURGE_BATCH: u64 = 1024;
 
 /// openraft's tick is so many times slower than it would choose by the heartbeat: 60 ms instead of
 /// 20 ms, beside election time-outs of half a second and more.
-const TICK_STRETCH: u64 = 3;
+const TICK_SLOWDOWN_FACTOR: u64 = 3;
 
 impl ConsensusSettings {
     /// As openraft has them.
@@ -65,16 +65,16 @@ impl ConsensusSettings {
         // Heartbeats are sent by `watchers::show_leader`. What is left for openraft's own interval is
         // to pace its tick (a fifth of it), which an idle node wakes up for: it looks at nothing but
         // whether to stand for election.
-        let unhurried = heartbeat
-            .saturating_mul(TICK_STRETCH)
+        let slowed_interval = heartbeat
+            .saturating_mul(TICK_SLOWDOWN_FACTOR)
             .min(ms(self.election_min) * 3 / 5);
         let config = Config {
             cluster_name: "trellis".into(),
-            heartbeat_interval: heartbeat.max(unhurried),
+            heartbeat_interval: heartbeat.max(slowed_interval),
             enable_heartbeat: false,
             election_timeout_min: ms(self.election_min),
             election_timeout_max: election_max,
-            install_snapshot_timeout: ms(self.snapshot_install),
+            install_snapshot_timeout: ms(self.snapshot_install_timeout),
             max_payload_entries: APPEND_ENTRIES_MAX,
             // Snapshots and purges go by bytes, and the store knows them.
             snapshot_policy: SnapshotPolicy::Never,
@@ -102,14 +102,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_what_the_design_says() {
+    fn the_defaults_match_the_design() {
         let config = ConsensusSettings::default()
             .to_raft()
-            .expect("sound timings");
+            .expect("the default timings are valid");
         assert_eq!(ConsensusSettings::default().heartbeat.as_millis(), 100);
         assert!(
             !config.enable_heartbeat && config.heartbeat_interval == 300,
-            "heartbeats are sent by ourselves, and openraft's tick is slow"
+            "openraft sends no heartbeats of its own, and its tick is slowed"
         );
         assert_eq!(
             (config.election_timeout_min, config.election_timeout_max),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn timings_that_contradict_each_other_are_a_sentence() {
+    fn contradictory_timings_are_rejected() {
         let settings = ConsensusSettings {
             election_min: Duration::from_secs(2),
             ..ConsensusSettings::default()
@@ -139,7 +139,7 @@ mod tests {
         };
         assert!(
             settings.to_raft().is_err(),
-            "a heartbeat as rare as elections"
+            "the heartbeat interval must be shorter than the election timeout"
         );
     }
 }

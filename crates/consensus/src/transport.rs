@@ -18,7 +18,7 @@ pub enum TransportError {
 }
 
 /// Result of a call to a member.
-pub type Answered<T> = Result<T, TransportError>;
+pub type TransportResult<T> = Result<T, TransportError>;
 
 /// Carries Raft's messages to members. Calls to one member and kind of message keep their order;
 /// heartbeats and votes are never behind log entries or snapshots.
@@ -28,40 +28,40 @@ pub trait Transport: Send + Sync + 'static {
         &self,
         to: &Member,
         requests: BoxStream<'static, pb::AppendRequest>,
-    ) -> BoxFuture<'static, Answered<BoxStream<'static, Answered<pb::AppendReply>>>>;
+    ) -> BoxFuture<'static, TransportResult<BoxStream<'static, TransportResult<pb::AppendReply>>>>;
 
     /// A heartbeat.
     fn heartbeat(
         &self,
         to: &Member,
         request: pb::AppendRequest,
-    ) -> BoxFuture<'static, Answered<pb::AppendReply>>;
+    ) -> BoxFuture<'static, TransportResult<pb::AppendReply>>;
 
     /// Asks for a vote.
     fn vote(
         &self,
         to: &Member,
         request: pb::VoteRequest,
-    ) -> BoxFuture<'static, Answered<pb::VoteReply>>;
+    ) -> BoxFuture<'static, TransportResult<pb::VoteReply>>;
 
     /// Asks whether a vote would be granted.
     fn pre_vote(
         &self,
         to: &Member,
         request: pb::VoteRequest,
-    ) -> BoxFuture<'static, Answered<pb::VoteReply>>;
+    ) -> BoxFuture<'static, TransportResult<pb::VoteReply>>;
 
     /// A snapshot in parts: the manifest first, and the rest when a reply says from where.
     fn snapshot(
         &self,
         to: &Member,
         parts: BoxStream<'static, pb::SnapshotPart>,
-    ) -> BoxFuture<'static, Answered<BoxStream<'static, Answered<pb::SnapshotReply>>>>;
+    ) -> BoxFuture<'static, TransportResult<BoxStream<'static, TransportResult<pb::SnapshotReply>>>>;
 
     /// Tells of a leadership transfer.
     fn transfer_leader(
         &self,
         to: &Member,
         request: pb::TransferRequest,
-    ) -> BoxFuture<'static, Answered<pb::TransferReply>>;
+    ) -> BoxFuture<'static, TransportResult<pb::TransferReply>>;
 }

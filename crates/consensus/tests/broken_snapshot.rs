@@ -5,31 +5,33 @@ mod support;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use support::{Cluster, build, eventually, puts};
+use support::{Cluster, build, eventually, put_batch};
 use tonic::{Code, Status};
 use trellis_consensus::{
     Snapshot, StateStore,
-    memory::{LocalNetwork, MemoryLog, MemoryState},
+    testing::{LocalNetwork, MemoryLog, MemoryState},
 };
 use trellis_rpc::pb::{self, SnapshotPart, snapshot_part::Part, snapshot_reply::Reply};
 use trellis_types::NodeId;
 
-const CHUNK: u64 = 1024 * 1024;
+const CHUNK_BYTES: u64 = 1024 * 1024;
 
 /// A snapshot of some megabytes, and the vote of who leads where it was made.
-async fn some_snapshot() -> (Arc<dyn Snapshot>, pb::Vote) {
-    let mut cluster = Cluster::of(1).await;
-    cluster.open_origin().await;
+async fn large_snapshot() -> (Arc<dyn Snapshot>, pb::Vote) {
+    let mut cluster = Cluster::with_nodes(1).await;
+    cluster.open_incarnation().await;
     for seq in 1..=4 {
-        cluster.propose(puts(seq, 16, &[b'x'; 65_000])).await;
+        cluster.propose(put_batch(seq, 16, &[b'x'; 65_000])).await;
     }
     let node = cluster.node(1);
-    let term = cluster.roles()[&1].leads().expect("the only one");
-    node.consensus.snapshot().await;
+    let term = cluster.roles()[&1]
+        .leader_term()
+        .expect("the only node is the leader");
+    node.consensus.trigger_snapshot().await;
     let snapshot = eventually("snapshot", || {
         node.state
             .current_snapshot()
-            .expect("a sound state")
+            .expect("the store is readable")
             .ok_or_else(|| "none".to_owned())
     })
     .await;
@@ -62,9 +64,9 @@ fn manifest(snapshot: &dyn Snapshot, vote: pb::Vote) -> SnapshotPart {
     let position = snapshot.position();
     let manifest = pb::SnapshotManifest {
         vote: Some(vote),
-        position: Some(position_of(position)),
+        position: Some(to_log_id(position)),
         membership: Some(pb::Membership {
-            position: snapshot.membership().position.map(position_of),
+            position: snapshot.membership().position.map(to_log_id),
             voters: vec![pb::Voters { ids: vec![1] }],
             members: members.collect(),
         }),
@@ -75,7 +77,7 @@ fn manifest(snapshot: &dyn Snapshot, vote: pb::Vote) -> SnapshotPart {
     }
 }
 
-fn position_of(position: trellis_consensus::Position) -> pb::LogId {
+fn to_log_id(position: trellis_consensus::Position) -> pb::LogId {
     pb::LogId {
         term: position.term,
         leader: position.leader.0,
@@ -85,8 +87,8 @@ fn position_of(position: trellis_consensus::Position) -> pb::LogId {
 
 fn chunk(snapshot: &dyn Snapshot, offset: u64) -> SnapshotPart {
     let data = snapshot
-        .read("state", offset, CHUNK as usize)
-        .expect("in memory");
+        .read("state", offset, CHUNK_BYTES as usize)
+        .expect("the snapshot is readable");
     let crc = crc32c::crc32c(&data);
     SnapshotPart {
         part: Some(Part::Chunk(pb::SnapshotChunk {
@@ -99,54 +101,60 @@ fn chunk(snapshot: &dyn Snapshot, offset: u64) -> SnapshotPart {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_transfer_goes_on_where_it_broke() {
-    let (snapshot, vote) = some_snapshot().await;
+async fn an_interrupted_transfer_resumes_at_its_last_offset() {
+    let (snapshot, vote) = large_snapshot().await;
     let length = snapshot.files()[0].len;
     assert!(
-        length > 3 * CHUNK,
+        length > 3 * CHUNK_BYTES,
         "{length} bytes are too few for this test"
     );
     let network = LocalNetwork::new();
     let transport = network.transport(NodeId(2));
     let node = build(2, MemoryLog::new(), MemoryState::new(), transport).await;
     node.consensus.run();
-    let front = node.consensus.front();
+    let inbound = node.consensus.inbound();
 
     // Two chunks, and the connection is gone.
     let parts = vec![
         Ok(manifest(&*snapshot, vote)),
         Ok(chunk(&*snapshot, 0)),
-        Ok(chunk(&*snapshot, CHUNK)),
+        Ok(chunk(&*snapshot, CHUNK_BYTES)),
         Err(Status::unknown("broken pipe")),
     ];
-    let replies: Vec<_> = front
+    let replies: Vec<_> = inbound
         .snapshot(stream::iter(parts))
-        .expect("it runs")
+        .expect("Raft is running")
         .collect()
         .await;
-    let from = Reply::From(pb::SnapshotFrom { file: 0, offset: 0 });
-    assert_eq!(replies[0].as_ref().expect("a beginning").reply, Some(from));
+    let resume_from = Reply::Start(pb::SnapshotOffset { file: 0, offset: 0 });
+    assert_eq!(
+        replies[0].as_ref().expect("a start position").reply,
+        Some(resume_from)
+    );
     assert_eq!(
         replies[1].as_ref().expect_err("broken").code(),
         Code::Unknown
     );
 
     // A damaged chunk loses everything.
-    let mut damaged = chunk(&*snapshot, 2 * CHUNK);
+    let mut damaged = chunk(&*snapshot, 2 * CHUNK_BYTES);
     if let Some(Part::Chunk(chunk)) = &mut damaged.part {
         chunk.crc ^= 1;
     }
     let parts = vec![Ok(manifest(&*snapshot, vote)), Ok(damaged)];
-    let replies: Vec<_> = front
+    let replies: Vec<_> = inbound
         .snapshot(stream::iter(parts))
-        .expect("it runs")
+        .expect("Raft is running")
         .collect()
         .await;
-    let from = Reply::From(pb::SnapshotFrom {
+    let resume_from = Reply::Start(pb::SnapshotOffset {
         file: 0,
-        offset: 2 * CHUNK,
+        offset: 2 * CHUNK_BYTES,
     });
-    assert_eq!(replies[0].as_ref().expect("a beginning").reply, Some(from));
+    assert_eq!(
+        replies[0].as_ref().expect("a start position").reply,
+        Some(resume_from)
+    );
     assert_eq!(
         replies[1].as_ref().expect_err("damaged").code(),
         Code::DataLoss
@@ -159,31 +167,37 @@ async fn a_broken_transfer_goes_on_where_it_broke() {
         Ok(chunk(&*snapshot, 0)),
         Err(Status::unknown("broken pipe")),
     ];
-    let replies: Vec<_> = front
+    let replies: Vec<_> = inbound
         .snapshot(stream::iter(parts))
-        .expect("it runs")
+        .expect("Raft is running")
         .collect()
         .await;
-    let from = Reply::From(pb::SnapshotFrom { file: 0, offset: 0 });
-    assert_eq!(replies[0].as_ref().expect("a beginning").reply, Some(from));
+    let resume_from = Reply::Start(pb::SnapshotOffset { file: 0, offset: 0 });
+    assert_eq!(
+        replies[0].as_ref().expect("a start position").reply,
+        Some(resume_from)
+    );
 
     let rest = (1..)
-        .map(|nth| nth * CHUNK)
+        .map(|nth| nth * CHUNK_BYTES)
         .take_while(|offset| *offset < length);
     let parts: Vec<_> = std::iter::once(manifest(&*snapshot, vote))
         .chain(rest.map(|offset| chunk(&*snapshot, offset)))
         .map(Ok)
         .collect();
-    let replies: Vec<_> = front
+    let replies: Vec<_> = inbound
         .snapshot(stream::iter(parts))
-        .expect("it runs")
+        .expect("Raft is running")
         .collect()
         .await;
-    let from = Reply::From(pb::SnapshotFrom {
+    let resume_from = Reply::Start(pb::SnapshotOffset {
         file: 0,
-        offset: CHUNK,
+        offset: CHUNK_BYTES,
     });
-    assert_eq!(replies[0].as_ref().expect("a beginning").reply, Some(from));
+    assert_eq!(
+        replies[0].as_ref().expect("a start position").reply,
+        Some(resume_from)
+    );
     assert_eq!(
         replies[1].as_ref().expect("installed").reply,
         Some(Reply::Vote(vote))
@@ -196,11 +210,11 @@ async fn a_broken_transfer_goes_on_where_it_broke() {
     );
 
     // A leader of a former term is not even listened to.
-    let former = pb::Vote { term: 0, ..vote };
-    let parts = vec![Ok(manifest(&*snapshot, former))];
-    let replies: Vec<_> = front
+    let stale_vote = pb::Vote { term: 0, ..vote };
+    let parts = vec![Ok(manifest(&*snapshot, stale_vote))];
+    let replies: Vec<_> = inbound
         .snapshot(stream::iter(parts))
-        .expect("it runs")
+        .expect("Raft is running")
         .collect()
         .await;
     assert_eq!(
@@ -214,15 +228,19 @@ async fn a_broken_transfer_goes_on_where_it_broke() {
 /// leader took that for "on disk". When the disk failed, the node came back with less than others had
 /// seen of it, and was refused as an older copy of itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_whose_disk_hangs_does_not_say_that_it_has_what_a_snapshot_holds() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn a_follower_acknowledges_a_snapshot_only_once_its_log_is_synced() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     cluster.put(3).await;
     let leader = cluster.leader().await;
-    let term = cluster.roles()[&leader].leads().expect("it leads");
-    let follower = (1..=3).find(|id| *id != leader).expect("another");
+    let term = cluster.roles()[&leader]
+        .leader_term()
+        .expect("the node is the leader");
+    let follower = (1..=3)
+        .find(|id| *id != leader)
+        .expect("there is a follower");
     cluster.node(follower).log.hold_syncs(true);
-    let index = cluster.propose(puts(4, 16, b"x")).await;
+    let index = cluster.propose(put_batch(4, 16, b"x")).await;
     eventually("committed, and not on disk", || {
         match cluster.node(follower).consensus.committed() {
             committed if committed >= index => Ok(()),
@@ -231,9 +249,12 @@ async fn a_follower_whose_disk_hangs_does_not_say_that_it_has_what_a_snapshot_ho
     })
     .await;
     let node = cluster.node(leader);
-    node.consensus.snapshot().await;
+    node.consensus.trigger_snapshot().await;
     let snapshot = eventually("snapshot", || {
-        let current = node.state.current_snapshot().expect("a sound state");
+        let current = node
+            .state
+            .current_snapshot()
+            .expect("the store is readable");
         let newest = current.filter(|snapshot| snapshot.position().index >= index);
         newest.ok_or_else(|| "none".to_owned())
     })
@@ -245,27 +266,34 @@ async fn a_follower_whose_disk_hangs_does_not_say_that_it_has_what_a_snapshot_ho
         committed: true,
     };
     let length = snapshot.files()[0].len;
-    let offsets = (0..).map(|nth| nth * CHUNK);
+    let offsets = (0..).map(|nth| nth * CHUNK_BYTES);
     let chunks = offsets.take_while(|offset| *offset < length);
     let parts: Vec<_> = std::iter::once(manifest(&*snapshot, vote))
         .chain(chunks.map(|offset| chunk(&*snapshot, offset)))
         .map(Ok)
         .collect();
     let consensus = cluster.node(follower).consensus.clone();
-    let replies = consensus.front().snapshot(stream::iter(parts));
-    let replies = replies.expect("it runs");
-    let written = move || consensus.written().map_or(0, |position| position.index);
-    let answered = tokio::spawn(async move {
+    let replies = consensus.inbound().snapshot(stream::iter(parts));
+    let replies = replies.expect("Raft is running");
+    let written = move || {
+        consensus
+            .write_progress()
+            .map_or(0, |position| position.index)
+    };
+    let reply_task = tokio::spawn(async move {
         let replies: Vec<_> = replies.collect().await;
         (replies, written())
     });
     // As long as the disk hangs.
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-    assert!(!answered.is_finished(), "{:?}", answered.await);
+    assert!(!reply_task.is_finished(), "{:?}", reply_task.await);
     cluster.node(follower).log.hold_syncs(false);
-    let (replies, written) = answered.await.expect("replies");
+    let (replies, written) = reply_task.await.expect("replies");
     let last = replies.into_iter().next_back().expect("a reply");
-    assert_eq!(last.expect("an answer").reply, Some(Reply::Vote(vote)));
+    assert_eq!(
+        last.expect("the transfer succeeds").reply,
+        Some(Reply::Vote(vote))
+    );
     assert!(written >= index, "{written} of {index}");
     cluster.shutdown().await;
 }

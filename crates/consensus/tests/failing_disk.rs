@@ -6,15 +6,15 @@ mod support;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use support::{Cluster, PATIENCE, eventually, puts};
+use support::{Cluster, TEST_TIMEOUT, eventually, put_batch};
 use tokio::time::timeout;
-use trellis_consensus::{Role, on_fail_stop};
+use trellis_consensus::{Role, set_fail_stop_hook};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_sync_or_write_stops_the_node_and_the_others_go_on() {
+async fn a_failed_sync_or_write_stops_only_the_affected_node() {
     let reasons = Arc::new(Mutex::new(Vec::<String>::new()));
-    let heard = reasons.clone();
-    on_fail_stop(move |reason| heard.lock().push(reason.into()));
+    let hook_reasons = reasons.clone();
+    set_fail_stop_hook(move |reason| hook_reasons.lock().push(reason.into()));
     let stopped = |count: usize| {
         let reasons = reasons.clone();
         move || match reasons.lock().len() {
@@ -23,17 +23,19 @@ async fn a_failed_sync_or_write_stops_the_node_and_the_others_go_on() {
         }
     };
 
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     cluster.put(3).await;
 
     // The leader's log cannot be synced any more.
     let leader = cluster.leader().await;
     cluster.node(leader).log.fail_syncs();
-    let term = cluster.roles()[&leader].leads().expect("it leads");
+    let term = cluster.roles()[&leader]
+        .leader_term()
+        .expect("the node is the leader");
     let consensus = cluster.node(leader).consensus.clone();
-    let receipt = consensus
-        .propose(term, puts(4, 1, b""))
+    let proposal = consensus
+        .propose(term, put_batch(4, 1, b""))
         .await
         .expect("raft runs");
     eventually("stop", stopped(1)).await;
@@ -44,9 +46,9 @@ async fn a_failed_sync_or_write_stops_the_node_and_the_others_go_on() {
     .await;
     // Followers may have synced it: nobody knows.
     assert!(
-        timeout(PATIENCE, receipt)
+        timeout(TEST_TIMEOUT, proposal)
             .await
-            .expect("an answer")
+            .expect("the proposal resolves")
             .is_err()
     );
     cluster.stop(leader).await;
@@ -59,10 +61,10 @@ async fn a_failed_sync_or_write_stops_the_node_and_the_others_go_on() {
         .keys()
         .find(|id| **id != leader)
         .expect("two are left");
-    let index = cluster.propose(puts(4, 1, b"")).await;
-    cluster.agree(index).await;
+    let index = cluster.propose(put_batch(4, 1, b"")).await;
+    cluster.wait_for_agreement(index).await;
     cluster.node(other).state.fail_records();
-    cluster.propose(puts(5, 1, b"")).await;
+    cluster.propose(put_batch(5, 1, b"")).await;
     eventually("another stop", stopped(before + 1)).await;
     assert!(
         reasons

@@ -4,7 +4,7 @@ mod support;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use support::{Node, build, eventually, origin, puts};
+use support::{Node, build, eventually, incarnation, put_batch};
 use tokio::{
     net::{TcpListener, TcpSocket},
     sync::oneshot,
@@ -13,23 +13,24 @@ use tokio::{
 use tokio_stream::wrappers::TcpListenerStream;
 use trellis_consensus::{
     GrpcTransport, Member, Payload, ProposeError,
-    memory::{MemoryLog, MemoryState},
+    testing::{MemoryLog, MemoryState},
 };
 use trellis_queue::LeaderCommand;
 use trellis_rpc::{
-    ClusterId, Identity, IdentityGuard, Peers, SharedIdentity, queue::encode_leader, server,
+    ClusterId, Identity, IdentityGuard, Peers, SharedIdentity, codec::encode_leader_command,
+    server_builder,
 };
 use trellis_testkit::process::free_port;
 use trellis_types::{NodeId, Timestamp};
 
-struct Served {
+struct GrpcNode {
     node: Node,
     member: Member,
     stop: oneshot::Sender<()>,
     server: JoinHandle<()>,
 }
 
-async fn serve(id: u64) -> Served {
+async fn serve(id: u64) -> GrpcNode {
     // Some of them come back at the same address.
     let address = format!("127.0.0.1:{}", free_port().expect("a port"));
     serve_at(&address, id, MemoryLog::new(), MemoryState::new()).await
@@ -44,7 +45,7 @@ fn listen(address: &str) -> TcpListener {
     socket.listen(64).expect("a listener")
 }
 
-async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) -> Served {
+async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) -> GrpcNode {
     let listener = listen(address);
     let address = address.to_owned();
     let identity = SharedIdentity::new(Identity {
@@ -54,14 +55,14 @@ async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) ->
     let transport = Arc::new(GrpcTransport::new(Peers::new(identity.clone())));
     let node = build(id, log, state, transport).await;
     let (stop, stopped) = oneshot::channel::<()>();
-    let serving = server()
+    let serving = server_builder()
         .layer(IdentityGuard::new(identity, &[], &[], |_| false))
         .add_service(node.consensus.service())
         .serve_with_incoming_shutdown(TcpListenerStream::new(listener), async {
             let _ = stopped.await;
         });
     let server = tokio::spawn(async move {
-        serving.await.expect("it serves");
+        serving.await.expect("the server runs");
     });
     node.consensus.run();
     let member = Member {
@@ -69,7 +70,7 @@ async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) ->
         name: format!("trellis-{id}"),
         address,
     };
-    Served {
+    GrpcNode {
         node,
         member,
         stop,
@@ -77,29 +78,29 @@ async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) ->
     }
 }
 
-async fn propose(nodes: &BTreeMap<u64, Served>, payload: Payload) -> u64 {
+async fn propose(nodes: &BTreeMap<u64, GrpcNode>, payload: Payload) -> u64 {
     loop {
         let (node, term) = eventually("leader", || {
-            let leading = nodes.values().find_map(|served| {
-                let term = served.node.consensus.role().borrow().leads()?;
-                Some((&served.node, term))
+            let leading = nodes.values().find_map(|grpc_node| {
+                let term = grpc_node.node.consensus.role().borrow().leader_term()?;
+                Some((&grpc_node.node, term))
             });
             leading.ok_or_else(|| {
                 let roles = nodes
                     .values()
-                    .map(|served| *served.node.consensus.role().borrow());
+                    .map(|grpc_node| *grpc_node.node.consensus.role().borrow());
                 format!("{:?}", roles.collect::<Vec<_>>())
             })
         })
         .await;
-        let receipt = node
+        let proposal = node
             .consensus
             .propose(term, payload.clone())
             .await
             .expect("raft runs");
-        match receipt.await {
+        match proposal.await {
             Ok(index) => return index,
-            Err(ProposeError::NotLeader { .. } | ProposeError::Unknown) => {
+            Err(ProposeError::NotLeader { .. } | ProposeError::OutcomeUnknown) => {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             Err(error) => panic!("{error}"),
@@ -107,19 +108,19 @@ async fn propose(nodes: &BTreeMap<u64, Served>, payload: Payload) -> u64 {
     }
 }
 
-async fn agree(nodes: &BTreeMap<u64, Served>, index: u64) {
+async fn wait_for_agreement(nodes: &BTreeMap<u64, GrpcNode>, index: u64) {
     eventually("agreement", || {
-        let seen: Vec<_> = nodes
+        let states: Vec<_> = nodes
             .values()
-            .map(|served| (served.node.applied(), served.node.digest()))
+            .map(|grpc_node| (grpc_node.node.applied(), grpc_node.node.digest()))
             .collect();
-        let agreed = seen
+        let agreed = states
             .iter()
-            .all(|(applied, digest)| *applied >= index && *digest == seen[0].1);
+            .all(|(applied, digest)| *applied >= index && *digest == states[0].1);
         if agreed {
             Ok(())
         } else {
-            Err(format!("(applied, digest): {seen:?}"))
+            Err(format!("(applied, digest): {states:?}"))
         }
     })
     .await;
@@ -127,12 +128,12 @@ async fn agree(nodes: &BTreeMap<u64, Served>, index: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_over_grpc_agree_and_a_fourth_gets_a_snapshot() {
-    let mut nodes = three().await;
+    let mut nodes = start_three_nodes().await;
     let mut index = 0;
     for seq in 1..=100 {
-        index = propose(&nodes, puts(seq, 100, &[b'x'; 200])).await;
+        index = propose(&nodes, put_batch(seq, 100, &[b'x'; 200])).await;
     }
-    agree(&nodes, index).await;
+    wait_for_agreement(&nodes, index).await;
     let ready = nodes[&1]
         .node
         .consensus
@@ -142,20 +143,28 @@ async fn three_nodes_over_grpc_agree_and_a_fourth_gets_a_snapshot() {
     // A snapshot of more than one chunk.
     let leader = nodes
         .values()
-        .find(|served| served.node.consensus.role().borrow().leads().is_some())
-        .expect("somebody leads");
+        .find(|grpc_node| {
+            grpc_node
+                .node
+                .consensus
+                .role()
+                .borrow()
+                .leader_term()
+                .is_some()
+        })
+        .expect("there is a leader");
     let consensus = leader.node.consensus.clone();
-    consensus.snapshot().await;
-    let at = eventually("snapshot", || {
+    consensus.trigger_snapshot().await;
+    let snapshot = eventually("snapshot", || {
         consensus
             .metrics()
             .snapshot
             .ok_or_else(|| format!("{:?}", consensus.metrics()))
     })
     .await;
-    consensus.purge(at.index).await;
-    eventually("purge", || match leader.node.log.span() {
-        Some((first, _)) if first <= at.index => Err(format!("log from {first}")),
+    consensus.purge(snapshot.index).await;
+    eventually("purge", || match leader.node.log.index_range() {
+        Some((first, _)) if first <= snapshot.index => Err(format!("log from {first}")),
         _ => Ok(()),
     })
     .await;
@@ -163,41 +172,52 @@ async fn three_nodes_over_grpc_agree_and_a_fourth_gets_a_snapshot() {
     consensus
         .add_learner(nodes[&4].member.clone())
         .await
-        .expect("a learner more");
-    let index = propose(&nodes, puts(101, 1, b"late")).await;
-    agree(&nodes, index).await;
-    assert!(nodes[&4].node.ear.0.lock().replaced.contains(&Some(at)));
+        .expect("the learner is added");
+    let index = propose(&nodes, put_batch(101, 1, b"late")).await;
+    wait_for_agreement(&nodes, index).await;
+    assert!(
+        nodes[&4]
+            .node
+            .observer
+            .0
+            .lock()
+            .replacements
+            .contains(&Some(snapshot))
+    );
 
-    for (_, served) in nodes {
-        stop(served).await;
+    for (_, grpc_node) in nodes {
+        stop(grpc_node).await;
     }
 }
 
-async fn stop(served: Served) {
-    served.node.consensus.shutdown().await;
-    let _ = served.stop.send(());
-    served.server.abort();
-    let _ = served.server.await;
+async fn stop(grpc_node: GrpcNode) {
+    grpc_node.node.consensus.shutdown().await;
+    let _ = grpc_node.stop.send(());
+    grpc_node.server.abort();
+    let _ = grpc_node.server.await;
 }
 
-async fn three() -> BTreeMap<u64, Served> {
+async fn start_three_nodes() -> BTreeMap<u64, GrpcNode> {
     let mut nodes = BTreeMap::new();
     for id in 1..=3 {
         nodes.insert(id, serve(id).await);
     }
-    let members = nodes.values().map(|served| served.member.clone()).collect();
+    let members = nodes
+        .values()
+        .map(|grpc_node| grpc_node.member.clone())
+        .collect();
     nodes[&1]
         .node
         .consensus
         .initialize(members)
         .await
         .expect("an empty log");
-    let open = encode_leader(&LeaderCommand::OpenOrigin(origin()));
+    let open = encode_leader_command(&LeaderCommand::OpenIncarnation(incarnation()));
     propose(
         &nodes,
         Payload {
-            at: Timestamp(1),
-            leader: vec![open],
+            timestamp: Timestamp(1),
+            leader_commands: vec![open],
             batches: vec![],
         },
     )
@@ -205,46 +225,54 @@ async fn three() -> BTreeMap<u64, Served> {
     nodes
 }
 
-fn a_follower(nodes: &BTreeMap<u64, Served>) -> u64 {
-    let follows = |served: &&Served| served.node.consensus.role().borrow().leads().is_none();
-    let follower = nodes.values().find(follows).expect("a follower");
+fn any_follower(nodes: &BTreeMap<u64, GrpcNode>) -> u64 {
+    let is_follower = |grpc_node: &&GrpcNode| {
+        grpc_node
+            .node
+            .consensus
+            .role()
+            .borrow()
+            .leader_term()
+            .is_none()
+    };
+    let follower = nodes.values().find(is_follower).expect("a follower");
     follower.member.id.0
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_away_is_fed_again_when_it_is_back() {
-    let mut nodes = three().await;
-    let id = a_follower(&nodes);
-    let away = nodes.remove(&id).expect("it was there");
-    let (log, state) = (away.node.log.crash(), away.node.state.crash());
-    let address = away.member.address.clone();
-    stop(away).await;
+async fn a_restarted_follower_catches_up() {
+    let mut nodes = start_three_nodes().await;
+    let id = any_follower(&nodes);
+    let follower = nodes.remove(&id).expect("the node exists");
+    let (log, state) = (follower.node.log.crash(), follower.node.state.crash());
+    let address = follower.member.address.clone();
+    stop(follower).await;
     let mut index = 0;
     for seq in 1..=20 {
-        index = propose(&nodes, puts(seq, 10, b"meanwhile")).await;
+        index = propose(&nodes, put_batch(seq, 10, b"meanwhile")).await;
     }
     nodes.insert(id, serve_at(&address, id, log, state).await);
-    agree(&nodes, index).await;
-    for (_, served) in nodes {
-        stop(served).await;
+    wait_for_agreement(&nodes, index).await;
+    for (_, grpc_node) in nodes {
+        stop(grpc_node).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replacement_behind_a_dead_nodes_address_acknowledges_nothing_for_it() {
-    let mut nodes = three().await;
-    let id = a_follower(&nodes);
-    let dead = nodes.remove(&id).expect("it was there");
+async fn a_new_node_at_a_dead_nodes_address_rejects_its_messages() {
+    let mut nodes = start_three_nodes().await;
+    let id = any_follower(&nodes);
+    let dead = nodes.remove(&id).expect("the node exists");
     let address = dead.member.address.clone();
     stop(dead).await;
-    let stranger = serve_at(&address, 9, MemoryLog::new(), MemoryState::new()).await;
+    let replacement = serve_at(&address, 9, MemoryLog::new(), MemoryState::new()).await;
     for seq in 1..=20 {
-        propose(&nodes, puts(seq, 1, b"not for you")).await;
+        propose(&nodes, put_batch(seq, 1, b"not for you")).await;
     }
-    assert_eq!(stranger.node.log.span(), None);
-    assert_eq!(stranger.node.consensus.metrics().term, 0);
-    stop(stranger).await;
-    for (_, served) in nodes {
-        stop(served).await;
+    assert_eq!(replacement.node.log.index_range(), None);
+    assert_eq!(replacement.node.consensus.metrics().term, 0);
+    stop(replacement).await;
+    for (_, grpc_node) in nodes {
+        stop(grpc_node).await;
     }
 }

@@ -8,8 +8,8 @@ use openraft::{
 };
 use trellis_consensus::{
     StateStore,
-    memory::{MemoryLog, MemoryState},
     raft::{StateMachine, TypeConfig},
+    testing::{MemoryLog, MemoryState},
 };
 
 struct InMemory;
@@ -28,5 +28,5 @@ impl StoreBuilder<TypeConfig, MemoryLog, StateMachine> for InMemory {
 async fn log_and_state_in_memory_pass_openrafts_suite() {
     Suite::<TypeConfig, MemoryLog, StateMachine, InMemory, ()>::test_all(InMemory)
         .await
-        .expect("a sound store");
+        .expect("the suite passes");
 }

@@ -4,63 +4,68 @@ use std::{borrow::Cow, net::IpAddr};
 
 use axum::http::HeaderMap;
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
     Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()))
 }
 
 /// The header that names the page, with its value. Browsers send `Origin` unless the method is GET or HEAD, and
 /// `Sec-Fetch-Site` only to HTTPS and loopback addresses, which leaves `Referer` for an image on plain HTTP.
-fn page(headers: &HeaderMap) -> Option<(&'static str, Cow<'_, str>)> {
-    let origin = text(headers, "origin").map(|origin| ("Origin", origin));
+fn page_header(headers: &HeaderMap) -> Option<(&'static str, Cow<'_, str>)> {
+    let origin = header_text(headers, "origin").map(|origin| ("Origin", origin));
     origin.or_else(|| {
-        let referer = text(headers, "referer").filter(|_| !headers.contains_key("sec-fetch-site"));
+        let referer =
+            header_text(headers, "referer").filter(|_| !headers.contains_key("sec-fetch-site"));
         referer.map(|referer| ("Referer", referer))
     })
 }
 
 /// The header that shows a page from another host or port.
-pub(crate) fn cross_site(headers: &HeaderMap) -> Option<String> {
-    let site = text(headers, "sec-fetch-site");
+pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
+    let site = header_text(headers, "sec-fetch-site");
     if let Some(site) = site
         .as_deref()
         .filter(|site| !matches!(*site, "none" | "same-origin"))
     {
         return Some(format!("Sec-Fetch-Site: {site}"));
     }
-    let (name, url) = page(headers)?;
-    let host = text(headers, "host").unwrap_or_default();
+    let (name, url) = page_header(headers)?;
+    let host = header_text(headers, "host").unwrap_or_default();
     // A proxy that terminates TLS changes the scheme, so that is not compared.
-    let from = url
+    let page_host = url
         .split_once("://")
         .and_then(|(_, rest)| rest.split('/').next());
-    let from = from.filter(|from| !from.is_empty());
+    let page_host = page_host.filter(|page_host| !page_host.is_empty());
     // A proxy may drop the port. That is harmless if the browser has compared the origins itself.
-    let is_same = |from: &str| {
-        from.eq_ignore_ascii_case(&host)
-            || (site.is_some() && without_port(from).eq_ignore_ascii_case(&host))
+    let is_same = |page_host: &str| {
+        page_host.eq_ignore_ascii_case(&host)
+            || (site.is_some() && without_port(page_host).eq_ignore_ascii_case(&host))
     };
-    match from {
-        Some(from) if is_same(from) => None,
-        from => Some(format!("{name}: {}", from.unwrap_or(&url))),
+    match page_host {
+        Some(page_host) if is_same(page_host) => None,
+        page_host => Some(format!("{name}: {}", page_host.unwrap_or(&url))),
     }
 }
 
 /// Whether a page sent the request, rather than a program or a user who typed the address.
 pub(crate) fn is_from_page(headers: &HeaderMap) -> bool {
-    page(headers).is_some() || text(headers, "sec-fetch-site").is_some_and(|site| site != "none")
+    page_header(headers).is_some()
+        || header_text(headers, "sec-fetch-site").is_some_and(|site| site != "none")
 }
 
 /// The name in `Host`, unless it is an address or one of `known`. With DNS rebinding, a page's own name leads to this
 /// port, and its requests look same-origin.
-pub(crate) fn unknown_host(headers: &HeaderMap, known: &[String]) -> Option<String> {
-    let host = text(headers, "host")?;
+pub(crate) fn disallowed_host(headers: &HeaderMap, allowed: &[String]) -> Option<String> {
+    let host = header_text(headers, "host")?;
     let name = without_port(&host);
-    let is_known = is_address(&host) || known.iter().any(|known| known.eq_ignore_ascii_case(name));
-    (!is_known).then(|| name.to_owned())
+    let is_allowed = is_ip_or_localhost(&host)
+        || allowed
+            .iter()
+            .any(|allowed| allowed.eq_ignore_ascii_case(name));
+    (!is_allowed).then(|| name.to_owned())
 }
 
 /// Whether `host`, with or without a port, is an address or `localhost`.
-pub(crate) fn is_address(host: &str) -> bool {
+pub(crate) fn is_ip_or_localhost(host: &str) -> bool {
     let name = without_port(host);
     let bare = name
         .strip_prefix('[')
@@ -80,16 +85,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_at_home_only_where_it_was_loaded_from() {
-        let page = |headers: &[(&'static str, &'static str)]| {
-            let mut all = HeaderMap::new();
-            all.insert("host", "127.0.0.1:11302".parse().expect("a value"));
+    fn only_a_page_from_the_same_host_and_port_is_same_origin() {
+        let check = |headers: &[(&'static str, &'static str)]| {
+            let mut request_headers = HeaderMap::new();
+            request_headers.insert("host", "127.0.0.1:11302".parse().expect("a value"));
             for (name, value) in headers {
-                all.insert(*name, value.parse().expect("a value"));
+                request_headers.insert(*name, value.parse().expect("a value"));
             }
-            cross_site(&all)
+            cross_site_header(&request_headers)
         };
-        for own in [
+        for same_origin in [
             &[][..],
             &[("referer", "http://127.0.0.1:11302/page")],
             &[
@@ -104,9 +109,9 @@ mod tests {
             ],
             &[("origin", "https://127.0.0.1:11302")],
         ] {
-            assert_eq!(page(own), None, "{own:?}");
+            assert_eq!(check(same_origin), None, "{same_origin:?}");
         }
-        for others in [
+        for cross_origin in [
             &[("origin", "http://evil.example")][..],
             &[("origin", "null")],
             &[("referer", "http://evil.example/127.0.0.1:11302")],
@@ -119,7 +124,7 @@ mod tests {
                 ("origin", "http://127.0.0.1:11302"),
             ],
         ] {
-            assert!(page(others).is_some(), "{others:?}");
+            assert!(check(cross_origin).is_some(), "{cross_origin:?}");
         }
     }
 
@@ -128,9 +133,9 @@ mod tests {
         let is_allowed = |host: &str| {
             let mut headers = HeaderMap::new();
             headers.insert("host", host.parse().expect("a value"));
-            unknown_host(&headers, &["queues.example".to_owned()]).is_none()
+            disallowed_host(&headers, &["queues.example".to_owned()]).is_none()
         };
-        for own in [
+        for allowed in [
             "127.0.0.1:11303",
             "localhost",
             "[::1]:11303",
@@ -138,15 +143,15 @@ mod tests {
             "10.0.0.7",
             "Queues.example:80",
         ] {
-            assert!(is_allowed(own), "{own}");
+            assert!(is_allowed(allowed), "{allowed}");
         }
-        for other in [
+        for disallowed in [
             "evil.example:11303",
             "localhost.evil.example",
             "",
             "127.0.0.1.evil.example",
         ] {
-            assert!(!is_allowed(other), "{other}");
+            assert!(!is_allowed(disallowed), "{disallowed}");
         }
     }
 }

@@ -15,7 +15,7 @@ use axum::{
 };
 
 /// Scripts and styles come from this very address, and no other page may frame this one.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 macro_rules! files {
@@ -43,28 +43,28 @@ pub(crate) fn routes() -> Router {
             "index.html" => "/".to_owned(),
             name => format!("/dashboard/{name}"),
         };
-        let answer = move |headers: HeaderMap| async move {
+        let handler = move |headers: HeaderMap| async move {
             let content = match cfg!(debug_assertions) {
-                true => on_disk(name).map_or(Cow::Borrowed(*content), Cow::Owned),
+                true => read_from_source_tree(name).map_or(Cow::Borrowed(*content), Cow::Owned),
                 false => Cow::Borrowed(*content),
             };
-            file(name, content, &headers)
+            file_response(name, content, &headers)
         };
-        router.route(&path, get(answer))
+        router.route(&path, get(handler))
     })
 }
 
 /// The file as it is by now: whoever changes it needs no compiler to see it.
-fn on_disk(name: &str) -> Option<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("dashboard");
-    fs::read(folder.join(name)).ok()
+fn read_from_source_tree(name: &str) -> Option<Vec<u8>> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("dashboard");
+    fs::read(dir.join(name)).ok()
 }
 
-fn file(name: &str, content: Cow<'static, [u8]>, asked: &HeaderMap) -> Response {
+fn file_response(name: &str, content: Cow<'static, [u8]>, request_headers: &HeaderMap) -> Response {
     let mut hash = DefaultHasher::new();
     content.hash(&mut hash);
-    let tag = format!("\"{:x}\"", hash.finish());
-    let kind = match name.rsplit_once('.') {
+    let etag = format!("\"{:x}\"", hash.finish());
+    let content_type = match name.rsplit_once('.') {
         Some((_, "html")) => "text/html; charset=utf-8",
         Some((_, "css")) => "text/css; charset=utf-8",
         Some((_, "js")) => "text/javascript; charset=utf-8",
@@ -72,16 +72,16 @@ fn file(name: &str, content: Cow<'static, [u8]>, asked: &HeaderMap) -> Response 
         _ => "text/plain; charset=utf-8",
     };
     let headers = [
-        (header::CONTENT_TYPE, kind),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_TYPE, content_type),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
         // Another version of the program has other files.
         (header::CACHE_CONTROL, "no-cache"),
-        (header::ETAG, &tag),
+        (header::ETAG, &etag),
     ];
-    let known = asked.get(header::IF_NONE_MATCH);
-    match known.is_some_and(|known| known == tag.as_str()) {
+    let cached_etag = request_headers.get(header::IF_NONE_MATCH);
+    match cached_etag.is_some_and(|cached_etag| cached_etag == etag.as_str()) {
         true => (StatusCode::NOT_MODIFIED, headers).into_response(),
         false => (headers, content).into_response(),
     }
@@ -93,37 +93,38 @@ mod tests {
 
     use super::*;
 
-    fn beneath(folder: &Path, name: &str, found: &mut BTreeSet<String>) {
-        for entry in fs::read_dir(folder.join(name)).expect("a folder") {
+    fn collect_files(dir: &Path, prefix: &str, found: &mut BTreeSet<String>) {
+        for entry in fs::read_dir(dir.join(prefix)).expect("a directory") {
             let entry = entry.expect("an entry");
-            let its = entry.file_name().into_string().expect("a name");
-            let path = format!("{name}{its}");
+            let file_name = entry.file_name().into_string().expect("a name");
+            let path = format!("{prefix}{file_name}");
             match entry.file_type().expect("a type").is_dir() {
-                true => beneath(folder, &format!("{path}/"), found),
+                true => collect_files(dir, &format!("{path}/"), found),
                 false => _ = found.insert(path),
             }
         }
     }
 
     fn content(name: &str) -> &'static [u8] {
-        let found = FILES.iter().find(|(its, _)| *its == name);
+        let found = FILES.iter().find(|(file_name, _)| *file_name == name);
         found.expect("it is served").1
     }
 
     #[test]
-    fn every_file_is_served_and_a_first_look_needs_few_bytes() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("dashboard");
+    fn every_file_is_served_and_the_first_page_load_is_small() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("dashboard");
         let mut found = BTreeSet::new();
-        beneath(&folder, "", &mut found);
+        collect_files(&dir, "", &mut found);
         // Types are for those who change the files.
         found.retain(|name| !name.ends_with(".d.ts") && name != "types.js");
         let served = FILES.iter().map(|(name, _)| (*name).to_owned());
         assert_eq!(served.collect::<BTreeSet<_>>(), found);
         // What the first page imports, and what that does.
-        let mut first = BTreeSet::from(["index.html", "style.css", "icon.svg", "vendor/uplot.css"]);
-        let mut open = vec!["app.js"];
-        while let Some(name) = open.pop() {
-            if !first.insert(name) {
+        let mut first_load =
+            BTreeSet::from(["index.html", "style.css", "icon.svg", "vendor/uplot.css"]);
+        let mut to_visit = vec!["app.js"];
+        while let Some(name) = to_visit.pop() {
+            if !first_load.insert(name) {
                 continue;
             }
             let script = String::from_utf8_lossy(content(name));
@@ -131,22 +132,26 @@ mod tests {
                 let path = rest.trim_start().trim_start_matches(['\'', '"']);
                 path.split(['\'', '"']).next()?.rsplit_once("./")
             });
-            let files = imports.filter_map(|(_, its)| {
+            let files = imports.filter_map(|(_, imported)| {
                 let named = FILES.iter().map(|(file, _)| *file);
                 let mut found =
-                    named.filter(|file| file.rsplit('/').next() == its.rsplit('/').next());
+                    named.filter(|file| file.rsplit('/').next() == imported.rsplit('/').next());
                 found.next()
             });
-            open.extend(files);
+            to_visit.extend(files);
         }
         let bytes =
             |names: &BTreeSet<&str>| names.iter().map(|name| content(name).len()).sum::<usize>();
         // A browser that is told of them asks for all at once.
         let page = String::from_utf8_lossy(content("index.html"));
         let named = |name: &&str| page.contains(&format!("\"dashboard/{name}\""));
-        let missing: Vec<_> = first.iter().filter(|name| !named(name)).collect();
+        let missing: Vec<_> = first_load.iter().filter(|name| !named(name)).collect();
         assert_eq!(missing, [&"index.html"]);
-        assert!(bytes(&first) < 90_000, "{} bytes: {first:?}", bytes(&first));
+        assert!(
+            bytes(&first_load) < 90_000,
+            "{} bytes: {first_load:?}",
+            bytes(&first_load)
+        );
         // Charts come when a page has one.
         let all = FILES.iter().map(|(name, _)| *name);
         let all = all.filter(|name| !["vendor/uplot.js", "vendor/LICENSES"].contains(name));
@@ -154,13 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_that_has_a_file_does_not_get_it_again() {
+    fn an_unchanged_file_gets_not_modified() {
         let mut headers = HeaderMap::new();
-        let first = file("app.js", Cow::Borrowed(b"x"), &headers);
+        let first = file_response("app.js", Cow::Borrowed(b"x"), &headers);
         assert_eq!(first.status(), StatusCode::OK);
         headers.insert(header::IF_NONE_MATCH, first.headers()[header::ETAG].clone());
-        let ask = |content| file("app.js", Cow::Borrowed(content), &headers).status();
-        assert_eq!(ask(b"x"), StatusCode::NOT_MODIFIED);
-        assert_eq!(ask(b"y"), StatusCode::OK, "it has changed");
+        let status_for =
+            |content| file_response("app.js", Cow::Borrowed(content), &headers).status();
+        assert_eq!(status_for(b"x"), StatusCode::NOT_MODIFIED);
+        assert_eq!(status_for(b"y"), StatusCode::OK, "the content has changed");
     }
 }

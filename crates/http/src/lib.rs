@@ -16,6 +16,6 @@ pub use adf::AdfSettings;
 pub use admin::{
     metrics::{Metrics, PeerMetrics, QueueMetrics, TubeMetrics},
     port::AdminPort,
-    view::{Actions, BackupChunks, Backups, View},
+    state::{AdminActions, AdminState, BackupChunks, Backups},
 };
 pub use api::{port::ApiPort, settings::ApiSettings, streams::serve_api_streams};

@@ -31,18 +31,18 @@ use tokio::{
 use trellis_service::{AccessControl, Overload, SEND_TIMEOUT};
 use trellis_tls::{ServerStream, ServerTls};
 
-use crate::stream::Stream;
+use crate::stream::HttpStream;
 
 /// How long a connection may take to send the next request head, including the time that it is idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// The same on a reserve connection.
-const RESERVE_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
+const OVERFLOW_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of a request head, and of a connection's buffer. nginx allows as much by default.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// Idle time, interval and number of TCP keepalive probes. A dead client is detected after 30 s.
 const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(15), Duration::from_secs(5), 3);
 /// The delay after `accept` fails, for example for lack of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The certificates of a port, and whether it refuses plaintext.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub(crate) struct Tls {
 pub(crate) struct Connection {
     pub(crate) address: SocketAddr,
     /// It exceeds the port's limit, and serves only one short request.
-    pub(crate) is_reserve: bool,
+    pub(crate) is_overflow: bool,
     is_upgrading: Arc<AtomicBool>,
     is_tls: Arc<AtomicBool>,
 }
@@ -66,7 +66,7 @@ impl Connection {
     pub(crate) fn local() -> Self {
         Self {
             address: SocketAddr::from(([127, 0, 0, 1], 0)),
-            is_reserve: false,
+            is_overflow: false,
             is_tls: Arc::default(),
             is_upgrading: Arc::default(),
         }
@@ -101,35 +101,35 @@ pub(crate) async fn serve(
     routes: Router,
 ) -> io::Result<()> {
     let regular = Arc::new(Semaphore::new(connections_max));
-    let reserve = Arc::new(Semaphore::new((connections_max / 8).max(16)));
+    let overflow = Arc::new(Semaphore::new((connections_max / 8).max(16)));
     loop {
         let Ok((socket, address)) = listener.accept().await else {
-            sleep(ACCEPT_RETRY).await;
+            sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         // Configuring fails if the client has already disconnected.
         if !access.admits(address) || configure(&socket).is_err() {
             continue;
         }
-        let (slot, is_reserve) = match Arc::clone(&regular).try_acquire_owned() {
+        let (slot, is_overflow) = match Arc::clone(&regular).try_acquire_owned() {
             Ok(slot) => (slot, false),
             Err(_) => tokio::select! {
                 biased;
                 slot = Arc::clone(&regular).acquire_owned() => (slot.map_err(io::Error::other)?, false),
-                slot = Arc::clone(&reserve).acquire_owned() => (slot.map_err(io::Error::other)?, true),
+                slot = Arc::clone(&overflow).acquire_owned() => (slot.map_err(io::Error::other)?, true),
             },
         };
         let socket = match tls.clone() {
-            Some(tls) => ServerStream::secured(socket, tls.server, tls.required),
+            Some(tls) => ServerStream::with_tls(socket, tls.server, tls.required),
             None => ServerStream::plain(socket),
         };
         let connection = Connection {
             address,
-            is_reserve,
+            is_overflow,
             is_tls: socket.tls_flag(),
             is_upgrading: Arc::default(),
         };
-        let stream = Stream::new(socket, Arc::clone(&connection.is_upgrading), slot);
+        let stream = HttpStream::new(socket, Arc::clone(&connection.is_upgrading), slot);
         tokio::spawn(serve_connection(stream, connection, routes.clone()));
     }
 }
@@ -143,11 +143,11 @@ pub(crate) async fn serve_connection(
     let mut server = http1::Builder::new();
     server
         .timer(TokioTimer::new())
-        .header_read_timeout(match connection.is_reserve {
-            true => RESERVE_HEAD_TIMEOUT,
+        .header_read_timeout(match connection.is_overflow {
+            true => OVERFLOW_HEAD_TIMEOUT,
             false => HEAD_TIMEOUT,
         })
-        .keep_alive(!connection.is_reserve)
+        .keep_alive(!connection.is_overflow)
         .max_buf_size(HEAD_BYTES_MAX)
         // Otherwise hyper copies each response into a buffer that the connection keeps, outside of any budget.
         .writev(true);
@@ -189,9 +189,9 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
-    async fn port(connections_max: usize) -> SocketAddr {
+    async fn start_server(connections_max: usize) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let routes = Router::new().route("/", get(|| async { "hello" }));
@@ -210,14 +210,14 @@ mod tests {
         let mut stream = TcpStream::connect(address).await.expect("it listens");
         stream.write_all(request).await.expect("no reset");
         let mut text = String::new();
-        let read = timeout(PATIENCE, stream.read_to_string(&mut text)).await;
+        let read = timeout(TIMEOUT, stream.read_to_string(&mut text)).await;
         read.expect("an end in time").expect("no reset");
         text
     }
 
     #[tokio::test]
     async fn idle_connections_do_not_lock_out_a_short_request() {
-        let address = port(2).await;
+        let address = start_server(2).await;
         let mut idle = Vec::new();
         for _ in 0..20 {
             idle.push(TcpStream::connect(address).await.expect("it listens"));
@@ -232,7 +232,7 @@ mod tests {
             "GET / HTTP/1.1\r\ncookie: {}",
             "x".repeat(2 * HEAD_BYTES_MAX)
         );
-        let response = exchange(port(2).await, head.as_bytes()).await;
+        let response = exchange(start_server(2).await, head.as_bytes()).await;
         assert!(response.starts_with("HTTP/1.1 431"), "{response}");
     }
 
@@ -240,7 +240,7 @@ mod tests {
     async fn a_refusal_reaches_a_client_that_is_still_sending() {
         let mut request = b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 8000000\r\n\r\n".to_vec();
         request.resize(request.len() + 8_000_000, b' ');
-        let response = exchange(port(2).await, &request).await;
+        let response = exchange(start_server(2).await, &request).await;
         assert!(response.starts_with("HTTP/1.1 405"), "{response}");
     }
 }

@@ -23,15 +23,15 @@ const LINGER: Duration = Duration::from_secs(2);
 /// The original Adf client looks this header up by its exact spelling, which hyper cannot write.
 const ACCEPT_HEADER: &str = "Sec-WebSocket-Accept";
 
-pub(crate) struct Stream {
+pub(crate) struct HttpStream {
     inner: ServerStream,
     /// The next write is the head of a WebSocket handshake.
     is_upgrading: Arc<AtomicBool>,
-    lingering: Option<Pin<Box<Sleep>>>,
+    linger_timer: Option<Pin<Box<Sleep>>>,
     _slot: OwnedSemaphorePermit,
 }
 
-impl Stream {
+impl HttpStream {
     pub(crate) fn new(
         inner: ServerStream,
         is_upgrading: Arc<AtomicBool>,
@@ -40,13 +40,13 @@ impl Stream {
         Self {
             inner,
             is_upgrading,
-            lingering: None,
+            linger_timer: None,
             _slot: slot,
         }
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for HttpStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -56,7 +56,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for HttpStream {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -95,12 +95,14 @@ impl AsyncWrite for Stream {
     /// Closing a socket with unread input resets it, and the client would lose the refusal that explains why.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self {
-            inner, lingering, ..
+            inner,
+            linger_timer,
+            ..
         } = self.get_mut();
-        if lingering.is_none() {
+        if linger_timer.is_none() {
             ready!(Pin::new(&mut *inner).poll_shutdown(cx))?;
         }
-        let deadline = lingering.get_or_insert_with(|| Box::pin(sleep(LINGER)));
+        let deadline = linger_timer.get_or_insert_with(|| Box::pin(sleep(LINGER)));
         let mut discarded = [0; 16 * 1024];
         while deadline.as_mut().poll(cx).is_pending() {
             let mut buffer = ReadBuf::new(&mut discarded);

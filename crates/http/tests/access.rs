@@ -12,14 +12,14 @@ use std::{
 };
 
 use tokio::sync::watch;
-use trellis_http::{Actions, AdminPort, BackupChunks, Backups, View};
-use trellis_node::membership::Refused;
+use trellis_http::{AdminActions, AdminPort, AdminState, BackupChunks, Backups};
+use trellis_node::membership::AdminError;
 use trellis_service::{AccessControl, AccessFile, GeneratedToken, TokenPolicy};
 use trellis_types::{AllowList, Network};
 
-struct Nothing;
+struct Stub;
 
-impl Actions for Nothing {
+impl AdminActions for Stub {
     fn drain(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(ready(()))
     }
@@ -29,39 +29,42 @@ impl Actions for Nothing {
     }
 }
 
-impl Backups for Nothing {
-    fn begin(
+impl Backups for Stub {
+    fn start(
         &self,
         _: bool,
-    ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, Refused>> + Send>> {
-        let why = "the node is starting".to_owned();
-        Box::pin(ready(Err(Refused { why, again: true })))
+    ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, AdminError>> + Send>> {
+        let reason = "the node is starting".to_owned();
+        Box::pin(ready(Err(AdminError {
+            reason,
+            retryable: true,
+        })))
     }
 
-    fn kept(&self) {}
+    fn record_stored(&self) {}
 }
 
 /// The admin port of a process that has no node: what is let through is answered with 200, 404, 415 or 503.
-fn port(access: AccessControl) -> (tokio::runtime::Runtime, SocketAddr) {
+fn start_admin_port(access: AccessControl) -> (tokio::runtime::Runtime, SocketAddr) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let port = AdminPort::bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let address = port.address().expect("bound");
-    let view = View {
+    let state = AdminState {
         name: "trellis-0".to_owned(),
-        members: Arc::default(),
-        quarantined: watch::channel(None).1,
-        actions: Arc::new(Nothing),
-        backups: Arc::new(Nothing),
+        cluster: Arc::default(),
+        quarantine: watch::channel(None).1,
+        actions: Arc::new(Stub),
+        backups: Arc::new(Stub),
         registry: Arc::default(),
         metrics: Arc::new(|| None),
         runtime: runtime.handle().clone(),
     };
-    port.guarded(access).start(view).expect("a thread");
+    port.with_access(access).start(state).expect("a thread");
     (runtime, address)
 }
 
 /// The whole answer; empty if the connection is closed without one.
-fn ask(address: SocketAddr, route: &str, headers: &str) -> String {
+fn send_request(address: SocketAddr, route: &str, headers: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("it listens");
     let request = format!(
         "{route} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\ncontent-length: 0\r\n{headers}\r\n"
@@ -74,19 +77,21 @@ fn ask(address: SocketAddr, route: &str, headers: &str) -> String {
     text
 }
 
-fn status(answer: &str) -> u16 {
-    let word = answer.split(' ').nth(1);
-    word.and_then(|word| word.parse().ok()).expect("a status")
+fn status(response: &str) -> u16 {
+    let field = response.split(' ').nth(1);
+    field
+        .and_then(|field| field.parse().ok())
+        .expect("a status")
 }
 
-fn add(file: &Path, name: &str, right: &str) -> String {
-    let token = GeneratedToken::new(name, &[right.to_owned()], None).expect("a token");
+fn add_token(file: &Path, name: &str, permission: &str) -> String {
+    let token = GeneratedToken::new(name, &[permission.to_owned()], None).expect("a token");
     let before = fs::read_to_string(file).unwrap_or_default();
     fs::write(file, before + &token.entry).expect("a file");
     format!("Authorization: Bearer {}\r\n", token.secret)
 }
 
-const OPEN: [&str; 8] = [
+const PUBLIC_ROUTES: [&str; 8] = [
     "GET /livez",
     "GET /readyz",
     "GET /startupz",
@@ -97,7 +102,7 @@ const OPEN: [&str; 8] = [
     "GET /v1/members",
 ];
 
-const CHANGING: [&str; 8] = [
+const ADMIN_ROUTES: [&str; 8] = [
     "POST /v1/members",
     "DELETE /v1/members/trellis-1",
     "POST /v1/transfer-leader",
@@ -109,105 +114,114 @@ const CHANGING: [&str; 8] = [
 ];
 
 #[test]
-fn each_route_wants_its_right() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("access.toml");
-    let (admin, backup) = (add(&file, "ann", "admin"), add(&file, "bob", "backup"));
-    let queues = add(&file, "eve", "admin:*");
-    let wrong = "Authorization: Bearer trl_0_0\r\n".to_owned();
+fn each_route_requires_its_permission() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("access.toml");
+    let (admin, backup) = (
+        add_token(&file, "ann", "admin"),
+        add_token(&file, "bob", "backup"),
+    );
+    let queues = add_token(&file, "eve", "admin:*");
+    let invalid_token = "Authorization: Bearer trl_0_0\r\n".to_owned();
     let proxied = "X-Forwarded-For: 192.0.2.1\r\n".to_owned();
-    let with_file = || Some(AccessFile::open(file.clone()).expect("a sound file"));
-    let control = |asks, file| port(AccessControl::new(AllowList::default(), asks, file));
-    let (_one, nobody) = control(TokenPolicy::Nobody, None);
-    let (_two, remote) = control(TokenPolicy::Remote, with_file());
-    let (_three, all) = control(TokenPolicy::All, with_file());
+    let with_file = || Some(AccessFile::open(file.clone()).expect("a valid file"));
+    let start =
+        |policy, file| start_admin_port(AccessControl::new(AllowList::default(), policy, file));
+    let (_one, nobody) = start(TokenPolicy::Nobody, None);
+    let (_two, remote) = start(TokenPolicy::Remote, with_file());
+    let (_three, all) = start(TokenPolicy::All, with_file());
 
     // What a change is answered with; 0 is that it is let through.
     for (address, headers, expected) in [
         (nobody, String::new(), 0),
         (nobody, proxied.clone(), 0),
-        (nobody, wrong.clone(), 0),
+        (nobody, invalid_token.clone(), 0),
         (remote, String::new(), 0),
         (remote, proxied.clone(), 401),
-        (remote, proxied.clone() + &wrong, 401),
+        (remote, proxied.clone() + &invalid_token, 401),
         (remote, proxied.clone() + &backup, 403),
         (remote, proxied.clone() + &queues, 403),
         (remote, proxied.clone() + &admin, 0),
         (all, String::new(), 401),
-        (all, wrong, 401),
+        (all, invalid_token, 401),
         (all, backup, 403),
         (all, queues, 403),
         (all, admin, 0),
     ] {
-        for route in CHANGING {
-            let answer = ask(address, route, &headers);
-            let refusal = [401, 403].into_iter().find(|code| *code == status(&answer));
+        for route in ADMIN_ROUTES {
+            let response = send_request(address, route, &headers);
+            let refusal = [401, 403]
+                .into_iter()
+                .find(|code| *code == status(&response));
             assert_eq!(
                 refusal.unwrap_or(0),
                 expected,
-                "{route}\n{headers}\n{answer}"
+                "{route}\n{headers}\n{response}"
             );
             assert_eq!(
                 expected == 401,
-                answer.contains("www-authenticate: Bearer"),
-                "{answer}"
+                response.contains("www-authenticate: Bearer"),
+                "{response}"
             );
             assert_eq!(
                 expected != 0,
-                answer.contains("the permission admin"),
-                "{answer}"
+                response.contains("the permission admin"),
+                "{response}"
             );
         }
-        for route in OPEN {
-            let answer = ask(address, route, &headers);
+        for route in PUBLIC_ROUTES {
+            let response = send_request(address, route, &headers);
             assert!(
-                ![401, 403].contains(&status(&answer)),
-                "{route}\n{headers}\n{answer}"
+                ![401, 403].contains(&status(&response)),
+                "{route}\n{headers}\n{response}"
             );
         }
     }
-    assert_eq!(status(&ask(all, "POST /v1/what-is-missing", "")), 404);
+    assert_eq!(
+        status(&send_request(all, "POST /v1/what-is-missing", "")),
+        404
+    );
 }
 
 #[test]
-fn a_right_ends_with_its_entry_and_a_broken_file_changes_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("access.toml");
-    let ann = add(&file, "ann", "admin");
-    let access = AccessFile::open(file.clone()).expect("a sound file");
-    let (_runtime, address) = port(AccessControl::new(
+fn removing_a_token_revokes_it_and_an_invalid_file_is_ignored() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("access.toml");
+    let ann = add_token(&file, "ann", "admin");
+    let access = AccessFile::open(file.clone()).expect("a valid file");
+    let (_runtime, address) = start_admin_port(AccessControl::new(
         AllowList::default(),
         TokenPolicy::All,
         Some(access),
     ));
-    let may = |token: &str| status(&ask(address, "POST /v1/rebuild", token)) == 200;
-    assert!(may(&ann));
+    let is_allowed = |token: &str| status(&send_request(address, "POST /v1/rebuild", token)) == 200;
+    assert!(is_allowed(&ann));
 
     // Half a file, as somebody writes it; the next good one counts.
     fs::write(&file, "[[token]]\nid = ").expect("a file");
     std::thread::sleep(Duration::from_secs(6));
-    assert!(may(&ann), "the last good one stays");
+    assert!(is_allowed(&ann), "the last valid file stays in effect");
     fs::write(&file, "").expect("a file");
-    let bob = add(&file, "bob", "admin");
-    let until = Instant::now() + Duration::from_secs(30);
-    while may(&ann) || !may(&bob) {
-        assert!(Instant::now() < until, "the new file is not read");
+    let bob = add_token(&file, "bob", "admin");
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while is_allowed(&ann) || !is_allowed(&bob) {
+        assert!(Instant::now() < deadline, "the new file is not read");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
 #[test]
-fn who_is_in_no_allowed_network_hears_nothing() {
-    let port = |network: &str| {
+fn a_client_outside_the_allowed_networks_gets_no_response() {
+    let start = |network: &str| {
         let networks = [network.parse::<Network>().expect("a network")];
-        port(AccessControl::new(
+        start_admin_port(AccessControl::new(
             networks.into_iter().collect(),
             TokenPolicy::Nobody,
             None,
         ))
     };
-    let (_one, inside) = port("127.0.0.0/8");
-    assert_eq!(status(&ask(inside, "GET /livez", "")), 200);
-    let (_two, outside) = port("192.0.2.0/24");
-    assert_eq!(ask(outside, "GET /livez", ""), "");
+    let (_one, inside) = start("127.0.0.0/8");
+    assert_eq!(status(&send_request(inside, "GET /livez", "")), 200);
+    let (_two, outside) = start("192.0.2.0/24");
+    assert_eq!(send_request(outside, "GET /livez", ""), "");
 }

@@ -10,14 +10,16 @@ use std::{
 };
 
 use tokio::sync::watch;
-use trellis_http::{Actions, AdminPort, ApiPort, ApiSettings, BackupChunks, Backups, View};
-use trellis_node::membership::Refused;
+use trellis_http::{
+    AdminActions, AdminPort, AdminState, ApiPort, ApiSettings, BackupChunks, Backups,
+};
+use trellis_node::membership::AdminError;
 use trellis_service::{AccessControl, TokenPolicy};
 use trellis_types::AllowList;
 
-struct Nothing;
+struct Stub;
 
-impl Actions for Nothing {
+impl AdminActions for Stub {
     fn drain(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(ready(()))
     }
@@ -27,24 +29,32 @@ impl Actions for Nothing {
     }
 }
 
-impl Backups for Nothing {
-    fn begin(
+impl Backups for Stub {
+    fn start(
         &self,
         _: bool,
-    ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, Refused>> + Send>> {
-        let why = "the node is starting".to_owned();
-        Box::pin(ready(Err(Refused { why, again: true })))
+    ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, AdminError>> + Send>> {
+        let reason = "the node is starting".to_owned();
+        Box::pin(ready(Err(AdminError {
+            reason,
+            retryable: true,
+        })))
     }
 
-    fn kept(&self) {}
+    fn record_stored(&self) {}
 }
 
-fn ask(address: SocketAddr, method: &str, path: &str) -> (u16, String) {
-    ask_as(address, method, path, "")
+fn send_request(address: SocketAddr, method: &str, path: &str) -> (u16, String) {
+    send_with_headers(address, method, path, "")
 }
 
 /// The same with more `headers`, each with its line end.
-fn ask_as(address: SocketAddr, method: &str, path: &str, headers: &str) -> (u16, String) {
+fn send_with_headers(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    headers: &str,
+) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("it listens");
     let request = format!(
         "{method} {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\ncontent-length: 0\r\n{headers}\r\n"
@@ -55,23 +65,23 @@ fn ask_as(address: SocketAddr, method: &str, path: &str, headers: &str) -> (u16,
     let status = text
         .split(' ')
         .nth(1)
-        .and_then(|word| word.parse().ok())
+        .and_then(|code| code.parse().ok())
         .expect("a status");
     let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     (status, body.to_owned())
 }
 
 /// The admin port of a process without a node, for whatever reason.
-fn without_node(quarantined: Option<&str>) -> (tokio::runtime::Runtime, SocketAddr) {
+fn start_without_node(quarantined: Option<&str>) -> (tokio::runtime::Runtime, SocketAddr) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let port = AdminPort::bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let address = port.address().expect("bound");
-    port.start(View {
+    port.start(AdminState {
         name: "trellis-0".to_owned(),
-        members: Arc::default(),
-        quarantined: watch::channel(quarantined.map(str::to_owned)).1,
-        actions: Arc::new(Nothing),
-        backups: Arc::new(Nothing),
+        cluster: Arc::default(),
+        quarantine: watch::channel(quarantined.map(str::to_owned)).1,
+        actions: Arc::new(Stub),
+        backups: Arc::new(Stub),
         registry: Arc::default(),
         metrics: Arc::new(|| None),
         runtime: runtime.handle().clone(),
@@ -82,21 +92,21 @@ fn without_node(quarantined: Option<&str>) -> (tokio::runtime::Runtime, SocketAd
 
 /// A supervisor that kills what is not alive or does not start would start it for ever.
 #[test]
-fn a_quarantined_process_stays_up_and_says_why_and_what_to_do() {
-    let (_runtime, address) = without_node(Some("block 7 is bad"));
-    assert_eq!(ask(address, "GET", "/livez").0, 200);
-    assert_eq!(ask(address, "GET", "/startupz").0, 200);
-    assert_eq!(ask(address, "GET", "/lb").0, 503);
+fn a_quarantined_process_stays_live_reports_why_and_allows_a_rebuild() {
+    let (_runtime, address) = start_without_node(Some("block 7 is bad"));
+    assert_eq!(send_request(address, "GET", "/livez").0, 200);
+    assert_eq!(send_request(address, "GET", "/startupz").0, 200);
+    assert_eq!(send_request(address, "GET", "/lb").0, 503);
     for (method, path, status) in [
         ("GET", "/readyz", 503),
         ("GET", "/v1/status", 200),
         ("POST", "/v1/snapshot", 503),
     ] {
-        let (found, body) = ask(address, method, path);
+        let (found, body) = send_request(address, method, path);
         assert_eq!(found, status, "{method} {path}: {body}");
         assert!(body.contains("block 7 is bad"), "{method} {path}: {body}");
     }
-    let (status, body) = ask(address, "POST", "/v1/rebuild");
+    let (status, body) = send_request(address, "POST", "/v1/rebuild");
     assert_eq!(
         (status, body.contains("moved aside")),
         (200, true),
@@ -105,18 +115,21 @@ fn a_quarantined_process_stays_up_and_says_why_and_what_to_do() {
 }
 
 #[test]
-fn before_there_is_a_node_it_is_alive_and_neither_started_nor_ready() {
-    let (_runtime, address) = without_node(None);
-    assert_eq!(ask(address, "GET", "/livez").0, 200);
-    let (status, body) = ask(address, "GET", "/readyz?exclude=lag");
+fn a_starting_process_is_live_but_neither_started_nor_ready() {
+    let (_runtime, address) = start_without_node(None);
+    assert_eq!(send_request(address, "GET", "/livez").0, 200);
+    let (status, body) = send_request(address, "GET", "/readyz?exclude=lag");
     assert_eq!(status, 503);
     assert!(body.contains("storage is being opened"), "{body}");
     assert!(!body.contains("unknown"), "{body}");
-    let (_, body) = ask(address, "GET", "/readyz?exclude=lag,foo");
+    let (_, body) = send_request(address, "GET", "/readyz?exclude=lag,foo");
     assert!(body.contains("\"unknown\":[\"foo\"]"), "{body}");
-    assert_eq!(ask(address, "GET", "/startupz").0, 503);
-    assert_eq!(ask(address, "GET", "/lb"), (503, "down\n".to_owned()));
-    let (status, metrics) = ask(address, "GET", "/metrics");
+    assert_eq!(send_request(address, "GET", "/startupz").0, 503);
+    assert_eq!(
+        send_request(address, "GET", "/lb"),
+        (503, "down\n".to_owned())
+    );
+    let (status, metrics) = send_request(address, "GET", "/metrics");
     assert_eq!(status, 200);
     let mut others = metrics
         .lines()
@@ -129,22 +142,22 @@ fn before_there_is_a_node_it_is_alive_and_neither_started_nor_ready() {
         ("POST", "/v1/drain"),
         ("DELETE", "/v1/members/trellis-1"),
     ] {
-        let (status, body) = ask(address, method, path);
+        let (status, body) = send_request(address, method, path);
         assert_eq!(status, 503, "{method} {path}: {body}");
         assert!(body.contains("\"error\""), "{method} {path}: {body}");
     }
-    let (status, body) = ask(address, "POST", "/v1/members");
+    let (status, body) = send_request(address, "POST", "/v1/members");
     assert_eq!(status, 415);
     assert!(
         body.contains("\"error\""),
-        "also a mistake is told as JSON: {body}"
+        "a malformed request also gets a JSON error: {body}"
     );
-    assert_eq!(ask(address, "GET", "/nowhere").0, 404);
+    assert_eq!(send_request(address, "GET", "/nowhere").0, 404);
 }
 
 /// A worker whose token is unknown ends; one whom nobody can serve yet asks another node.
 #[test]
-fn before_there_is_a_node_no_token_is_called_unknown() {
+fn a_starting_process_does_not_reject_tokens_that_it_cannot_verify() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let port = ApiPort::bind(([127, 0, 0, 1], 0).into()).expect("a port");
     let address = port.address().expect("bound");
@@ -164,17 +177,21 @@ fn before_there_is_a_node_no_token_is_called_unknown() {
         ("POST", "/v1/queues/mail/settle"),
         ("GET", "/v1/work"),
     ] {
-        let (status, body) = ask_as(address, method, path, token);
+        let (status, body) = send_with_headers(address, method, path, token);
         assert_eq!(status, 503, "{method} {path}: {body}");
         assert!(body.contains("not_serving"), "{method} {path}: {body}");
-        assert_eq!(ask(address, method, path).0, 401, "{method} {path}");
+        assert_eq!(
+            send_request(address, method, path).0,
+            401,
+            "{method} {path}"
+        );
     }
 }
 
 /// Whoever reads a page has a way to this port that its author has not.
 #[test]
-fn a_web_page_from_elsewhere_changes_nothing_on_any_route() {
-    let (_runtime, address) = without_node(Some("block 7 is bad"));
+fn cross_origin_changes_are_refused_on_any_route() {
+    let (_runtime, address) = start_without_node(Some("block 7 is bad"));
     for (method, path) in [
         ("POST", "/v1/rebuild"),
         ("POST", "/v1/drain"),
@@ -186,13 +203,19 @@ fn a_web_page_from_elsewhere_changes_nothing_on_any_route() {
             "Origin: http://evil.example\r\n",
             "Sec-Fetch-Site: cross-site\r\n",
         ] {
-            let (status, body) = ask_as(address, method, path, headers);
+            let (status, body) = send_with_headers(address, method, path, headers);
             assert_eq!(status, 403, "{method} {path}: {body}");
             assert!(body.contains("cross-origin"), "{method} {path}: {body}");
         }
     }
-    let foreign = "Origin: http://evil.example\r\n";
-    assert_eq!(ask_as(address, "GET", "/livez", foreign).0, 200);
-    let own = "Origin: http://127.0.0.1\r\nSec-Fetch-Site: same-origin\r\n";
-    assert_eq!(ask_as(address, "POST", "/v1/rebuild", own).0, 200);
+    let cross_origin = "Origin: http://evil.example\r\n";
+    assert_eq!(
+        send_with_headers(address, "GET", "/livez", cross_origin).0,
+        200
+    );
+    let same_origin = "Origin: http://127.0.0.1\r\nSec-Fetch-Site: same-origin\r\n";
+    assert_eq!(
+        send_with_headers(address, "POST", "/v1/rebuild", same_origin).0,
+        200
+    );
 }

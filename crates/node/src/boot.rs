@@ -17,22 +17,23 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tracing::{error, info};
 use trellis_consensus::{
-    BuildError, Consensus, ConsensusSettings, GrpcTransport, Listener, StateStore, Transport,
+    ApplyObserver, BuildError, Consensus, ConsensusSettings, GrpcTransport, StateStore, Transport,
     blocking, raft::RaftLogStorage, raft::TypeConfig,
 };
 use trellis_rpc::{
-    ClusterId, Identity as PeerIdentity, IdentityGuard, Incoming, MESSAGE_BYTES_MAX, Network,
-    Peers, SharedIdentity, Start,
+    BootId, ClusterId, GRPC_MESSAGE_BYTES_MAX, Identity as PeerIdentity, IdentityGuard, Incoming,
+    Network, Peers, SharedIdentity,
     pb::{link_server::LinkServer, peer_server::PeerServer},
 };
 
 use crate::{
-    Core, CoreParts, Environment, GrpcPeers, Members, Node, NodeSettings,
-    groups::{Forwarding, LinkService, keep_routing, probe_other_groups},
+    ClusterHandle, DataPlane, DataPlaneParts, Environment, GrpcPeers, Node, NodeSettings,
+    groups::{Forwarding, LinkService, probe_other_groups, run_rollout},
     membership::{
-        self, BadMembers, CoreView, Disk, Forming, Identity, MemberSettings, SharedState, Stage,
+        self, BootstrapConfig, ClusterContext, DataPlaneControl, Disk, Identity, MemberSettings,
+        MemberSettingsError, Stage,
     },
-    peer_service::{ANY_CLUSTER, ANY_TARGET, PeerService},
+    peer_service::{ANY_CLUSTER_METHODS, ANY_TARGET_METHODS, PeerService},
     upkeep::{self, EntryObserver, MemberTable},
 };
 
@@ -61,17 +62,17 @@ pub struct BootParts<L> {
 pub enum BootError {
     /// The membership part of the configuration.
     #[error(transparent)]
-    Members(#[from] BadMembers),
+    Members(#[from] MemberSettingsError),
     /// The folder is another node's.
     #[error(
-        "name is {found:?}, but the data directory belongs to node {known:?}; correct the name, or use another \
+        "name is {configured:?}, but the data directory belongs to node {stored:?}; correct the name, or use another \
          directory"
     )]
-    OtherName {
+    NameMismatch {
         /// What configuration says.
-        found: String,
+        configured: String,
         /// What the folder says.
-        known: String,
+        stored: String,
     },
     /// The folder can't be written.
     #[error("cannot write to the data directory: {0}")]
@@ -100,7 +101,7 @@ pub async fn boot<L>(parts: BootParts<L>) -> Result<Node, BootError>
 where
     L: RaftLogStorage<TypeConfig>,
 {
-    boot_in(Environment::default(), parts).await
+    boot_with(Environment::default(), parts).await
 }
 
 /// As [`boot`], but for what surrounds the process.
@@ -108,7 +109,7 @@ where
 /// # Errors
 ///
 /// As [`boot`].
-pub async fn boot_in<L>(environment: Environment, parts: BootParts<L>) -> Result<Node, BootError>
+pub async fn boot_with<L>(environment: Environment, parts: BootParts<L>) -> Result<Node, BootError>
 where
     L: RaftLogStorage<TypeConfig>,
 {
@@ -119,224 +120,240 @@ where
         disk,
         settings,
         consensus,
-        members,
+        members: membership,
         version,
     } = parts;
     let network = environment.network.clone();
-    let shared = stand(identity.clone(), disk, &members, version, network).await?;
-    let port = open_port(&*environment.network, members.listen).await?;
-    let wall = environment.wall.clone();
-    let core = Core::beside(wall, shared.id(), settings, state.bodies());
-    let listener = Box::new(core.listener());
-    let transport = (environment.between)(transport(&shared));
-    let consensus = build(&shared, consensus, log, state, transport, listener).await?;
-    consensus.tell_time_with({
-        let core = core.clone();
-        Arc::new(move || core.clock_report())
+    let context = create_context(identity.clone(), disk, &membership, version, network).await?;
+    let incoming = open_peer_port(&*environment.network, membership.listen).await?;
+    let wall_clock = environment.wall_clock.clone();
+    let data_plane = DataPlane::with_wall_clock(wall_clock, context.id(), settings, state.bodies());
+    let observer = Box::new(data_plane.apply_observer());
+    let transport = (environment.wrap_transport)(raft_transport(&context));
+    let consensus = build_consensus(&context, consensus, log, state, transport, observer).await?;
+    consensus.set_clock_source({
+        let data_plane = data_plane.clone();
+        Arc::new(move || data_plane.clock_report())
     });
-    consensus.front().report_idle_with({
-        let core = core.clone();
-        move || core.is_idle()
+    consensus.inbound().report_idle_with({
+        let data_plane = data_plane.clone();
+        move || data_plane.is_idle()
     });
-    let parts = CoreParts {
+    let parts = DataPlaneParts {
         consensus: consensus.clone(),
-        peers: Arc::new(GrpcPeers::new(shared.peers.clone(), consensus.clone())),
-        next_run: Arc::new(move || identity.next_run()),
+        peers: Arc::new(GrpcPeers::new(context.peers.clone(), consensus.clone())),
+        next_epoch: Arc::new(move || identity.next_epoch()),
     };
     // Not before the hello is answered: a start that is refused must not raise the run, or a
     // restored volume would catch up with what the others know of it by being started again.
-    let starting = core.clone();
-    let start = move || starting.start(parts);
-    tokio::spawn(probe_other_groups(shared.clone(), core.clone()));
-    let members = run(shared, consensus, Arc::new(core.clone()), port, start);
-    Ok(Node::new(core, members))
+    let to_start = data_plane.clone();
+    let start_data_plane = move || to_start.start(parts);
+    tokio::spawn(probe_other_groups(context.clone(), data_plane.clone()));
+    let membership = start_tasks(
+        context,
+        consensus,
+        Arc::new(data_plane.clone()),
+        incoming,
+        start_data_plane,
+    );
+    Ok(Node::new(data_plane, membership))
 }
 
 /// Checks configuration against the folder and sets up what the tasks share.
-pub(crate) async fn stand(
+pub(crate) async fn create_context(
     identity: Arc<dyn Identity>,
     disk: Arc<dyn Disk>,
-    members: &MemberSettings,
+    settings: &MemberSettings,
     version: String,
     network: Arc<dyn Network>,
-) -> Result<Arc<SharedState>, BootError> {
-    members.check()?;
+) -> Result<Arc<ClusterContext>, BootError> {
+    settings.validate()?;
     let cluster = identity.cluster().unwrap_or(ClusterId::NONE);
-    let (found, known) = (members.name.clone(), identity.name());
-    if known.is_empty() {
-        let (identity, name) = (identity.clone(), found.clone());
+    let (configured, stored) = (settings.name.clone(), identity.name());
+    if stored.is_empty() {
+        let (identity, name) = (identity.clone(), configured.clone());
         blocking(move || identity.set_name(&name))
             .await
             .map_err(BootError::Identity)?;
-    } else if known != found {
-        return Err(BootError::OtherName { found, known });
+    } else if stored != configured {
+        return Err(BootError::NameMismatch { configured, stored });
     }
     let node = identity.node();
-    let bound = membership::shown(identity.cluster());
-    info!(%node, name = members.name, cluster = bound, "node");
-    let quarantined = disk.quarantined();
-    if let Some(why) = &quarantined {
+    let cluster_text = membership::format_cluster_id(identity.cluster());
+    info!(%node, name = settings.name, cluster = cluster_text, "node");
+    let quarantined = disk.quarantine_reason();
+    if let Some(reason) = &quarantined {
         error!(
-            why,
+            why = reason,
             "this node is quarantined: it cannot serve clients or become leader until `trellis rebuild` has \
              replaced its state (docs/errors/quarantined.md)"
         );
     }
     let now = crate::now();
-    let own = PeerIdentity { cluster, node };
-    let start = Start(rand::random_range(1..=u64::MAX));
-    Ok(Arc::new(SharedState {
-        claims: AtomicBool::new(false),
-        took_part: OnceLock::new(),
-        met: Mutex::default(),
-        settling: Mutex::default(),
-        peers: Peers::over(SharedIdentity::started(own, start), network),
-        forming: Forming {
+    let peer_identity = PeerIdentity { cluster, node };
+    let boot_id = BootId(rand::random_range(1..=u64::MAX));
+    Ok(Arc::new(ClusterContext {
+        claims_id: AtomicBool::new(false),
+        participating_since: OnceLock::new(),
+        duplicate_tracker: Mutex::default(),
+        verifying: Mutex::default(),
+        peers: Peers::with_network(
+            SharedIdentity::with_boot_id(peer_identity, boot_id),
+            network,
+        ),
+        bootstrap: BootstrapConfig {
             id: node,
-            name: members.name.clone(),
-            initial: members.initial_members.clone(),
-            join: members.join.clone(),
+            name: settings.name.clone(),
+            initial_members: settings.initial_members.clone(),
+            join: settings.join.clone(),
         },
-        address: members.address.clone(),
+        address: settings.address.clone(),
         version,
         identity,
         consensus: OnceLock::new(),
-        core: OnceLock::new(),
+        data_plane: OnceLock::new(),
         disk,
-        disk_mark: members.disk_mark,
-        jobs_max: members.jobs_max,
-        table: MemberTable::default(),
-        observed: Arc::default(),
+        disk_threshold: settings.disk_threshold,
+        jobs_max: settings.jobs_max,
+        member_table: MemberTable::default(),
+        applied_info: Arc::default(),
         digest_mismatches: AtomicU64::new(0),
         divergence: Mutex::default(),
-        quarantined: quarantined.map_or_else(OnceLock::new, OnceLock::from),
-        doubt: Mutex::new(None),
-        missed: OnceLock::new(),
-        successor: OnceLock::new(),
-        forked: Mutex::new(None),
-        binding: tokio::sync::Mutex::new(()),
-        bell: Notify::new(),
-        invited: Mutex::new(Vec::new()),
-        stage: watch::Sender::new(Stage::Forming("starting".to_owned())),
+        quarantine_reason: quarantined.map_or_else(OnceLock::new, OnceLock::from),
+        unresolved_divergence: Mutex::new(None),
+        expected_elsewhere: OnceLock::new(),
+        replaced_by: OnceLock::new(),
+        fork_warning: Mutex::new(None),
+        bind_lock: tokio::sync::Mutex::new(()),
+        bound_or_invited: Notify::new(),
+        invited_via: Mutex::new(Vec::new()),
+        stage: watch::Sender::new(Stage::Bootstrapping("starting".to_owned())),
         draining: watch::Sender::new(false),
-        leaving: Mutex::default(),
-        has_taken_part: AtomicBool::new(false),
+        drain_progress: Mutex::default(),
+        has_participated: AtomicBool::new(false),
         stalled: AtomicBool::new(false),
-        absent: Mutex::default(),
+        member_probes: Mutex::default(),
         waiting_learners: Mutex::new(Vec::new()),
-        upgrade: upkeep::Upgrade::default(),
-        changing: tokio::sync::Mutex::new(()),
+        upgrade: upkeep::UpgradeTracker::default(),
+        change_lock: tokio::sync::Mutex::new(()),
         forwarding: Forwarding::default(),
-        short_of_disk: Mutex::default(),
-        report_answered: Mutex::default(),
-        left_out: AtomicBool::new(false),
-        said: Mutex::new(now),
-        started: now,
-        heartbeat: Mutex::new(now),
+        low_disk_voters: Mutex::default(),
+        last_report_ack: Mutex::default(),
+        excluded: AtomicBool::new(false),
+        stage_logged_at: Mutex::new(now),
+        started_at: now,
+        last_heartbeat: Mutex::new(now),
     }))
 }
 
 /// Opens the peer port, so that a port in use is noticed before anything else happens.
-pub(crate) async fn open_port(
+pub(crate) async fn open_peer_port(
     network: &dyn Network,
     address: SocketAddr,
 ) -> Result<Incoming, BootError> {
-    let listening = network.listen(address).await;
-    listening.map_err(|source| BootError::Listen { address, source })
+    let result = network.listen(address).await;
+    result.map_err(|source| BootError::Listen { address, source })
 }
 
 /// What Raft talks to other nodes with.
-pub(crate) fn transport(shared: &SharedState) -> Arc<dyn Transport> {
-    Arc::new(GrpcTransport::new(shared.peers.clone()))
+pub(crate) fn raft_transport(context: &ClusterContext) -> Arc<dyn Transport> {
+    Arc::new(GrpcTransport::new(context.peers.clone()))
 }
 
 /// Builds Raft: loads the state and replays the log. Nothing of Raft runs yet.
-pub(crate) async fn build<L>(
-    shared: &SharedState,
+pub(crate) async fn build_consensus<L>(
+    context: &ClusterContext,
     settings: ConsensusSettings,
     log: L,
     state: Arc<dyn StateStore>,
     transport: Arc<dyn Transport>,
-    listener: Box<dyn Listener>,
+    observer: Box<dyn ApplyObserver>,
 ) -> Result<Consensus, BootError>
 where
     L: RaftLogStorage<TypeConfig>,
 {
-    let observed = shared.observed.clone();
-    let listener = Box::new(EntryObserver {
-        observed,
-        inner: listener,
+    let applied_info = context.applied_info.clone();
+    let observer = Box::new(EntryObserver {
+        applied_info,
+        inner: observer,
     });
-    Ok(Consensus::build(settings, shared.id(), log, state, transport, listener).await?)
+    Ok(Consensus::build(settings, context.id(), log, state, transport, observer).await?)
 }
 
 /// Serves the peer port and sets the node on its way; `start` is called when it takes part.
 /// Nothing here waits.
-pub(crate) fn run(
-    shared: Arc<SharedState>,
+pub(crate) fn start_tasks(
+    context: Arc<ClusterContext>,
     consensus: Consensus,
-    core: Arc<dyn CoreView>,
-    port: Incoming,
-    start: impl FnOnce() + Send + 'static,
-) -> Members {
+    data_plane: Arc<dyn DataPlaneControl>,
+    incoming: Incoming,
+    start_data_plane: impl FnOnce() + Send + 'static,
+) -> ClusterHandle {
     // Set once, here: whoever finds them empty is told that the node is starting.
-    let _ = shared.consensus.set(consensus.clone());
-    let _ = shared.core.set(core);
-    if shared.quarantined.get().is_some() {
-        shared.keep_out();
+    let _ = context.consensus.set(consensus.clone());
+    let _ = context.data_plane.set(data_plane);
+    if context.quarantine_reason.get().is_some() {
+        context.enforce_quarantine();
     }
-    let peers = serve(shared.clone(), consensus.clone(), port);
+    let server = serve_peers(context.clone(), consensus.clone(), incoming);
     tokio::spawn(async move {
-        if let Err(error) = peers.await {
+        if let Err(error) = server.await {
             error!(%error, "the peer listener has failed");
         }
     });
-    tokio::spawn(upkeep::keep_up(shared.clone(), consensus.clone()));
-    tokio::spawn(membership::look_for_absent(shared.clone()));
+    tokio::spawn(upkeep::run_maintenance(context.clone(), consensus.clone()));
+    tokio::spawn(membership::probe_unreachable_members(context.clone()));
     tokio::spawn({
-        let shared = shared.clone();
+        let context = context.clone();
         async move {
-            if let Err(stop) = membership::enter(shared.clone(), consensus.clone()).await {
-                shared.stop(stop);
+            if let Err(reason) =
+                membership::start_participating(context.clone(), consensus.clone()).await
+            {
+                context.stop(reason);
                 return;
             }
-            start();
+            start_data_plane();
             tokio::join!(
-                upkeep::report(shared.clone(), consensus.clone()),
-                membership::keep_membership(shared.clone(), consensus.clone()),
-                membership::watch_leader(shared.clone(), consensus.clone()),
-                membership::watch_level(shared.clone(), consensus.clone()),
-                membership::watch_copies(shared.clone()),
-                membership::ask_for_missing(shared.clone()),
-                membership::take_in_initial(shared.clone()),
-                keep_routing(shared.clone()),
-                membership::watch_for_removal(shared, consensus),
+                upkeep::report_periodically(context.clone(), consensus.clone()),
+                membership::reconcile_membership(context.clone(), consensus.clone()),
+                membership::watch_leader(context.clone(), consensus.clone()),
+                membership::watch_feature_level(context.clone(), consensus.clone()),
+                membership::watch_duplicates(context.clone()),
+                membership::contact_missing_members(context.clone()),
+                membership::await_initial_members(context.clone()),
+                run_rollout(context.clone()),
+                membership::watch_for_removal(context, consensus),
             );
         }
     });
-    Members(shared)
+    ClusterHandle(context)
 }
 
 /// The peer port: membership and the core's streams, and Raft's messages.
-async fn serve(
-    shared: Arc<SharedState>,
+async fn serve_peers(
+    context: Arc<ClusterContext>,
     consensus: Consensus,
-    port: Incoming,
+    incoming: Incoming,
 ) -> Result<(), tonic::transport::Error> {
-    let observed = shared.observed.clone();
-    let retired = move |node| observed.is_retired(node);
-    let guard = IdentityGuard::new(shared.shared().clone(), ANY_TARGET, ANY_CLUSTER, retired);
-    let link = LinkServer::new(LinkService(shared.clone()))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let peer = PeerServer::new(PeerService::new(shared))
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    trellis_rpc::server()
+    let applied_info = context.applied_info.clone();
+    let is_retired = move |node| applied_info.is_retired(node);
+    let guard = IdentityGuard::new(
+        context.peer_identity().clone(),
+        ANY_TARGET_METHODS,
+        ANY_CLUSTER_METHODS,
+        is_retired,
+    );
+    let link = LinkServer::new(LinkService(context.clone()))
+        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    let peer = PeerServer::new(PeerService::new(context))
+        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    trellis_rpc::server_builder()
         .layer(guard)
         .add_service(peer)
         .add_service(link)
         .add_service(consensus.service())
-        .serve_with_incoming(port)
+        .serve_with_incoming(incoming)
         .await
 }

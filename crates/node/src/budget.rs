@@ -14,13 +14,13 @@ use trellis_types::limits;
 pub(crate) struct Budget {
     max: usize,
     used: AtomicUsize,
-    freed: Notify,
+    released: Notify,
 }
 
 /// Bytes that a body being read in has taken; they return when this is dropped, which is to
 /// happen when the body has been submitted.
 #[derive(Debug)]
-pub struct Admitted {
+pub struct BudgetPermit {
     budget: Arc<Budget>,
     bytes: usize,
 }
@@ -36,7 +36,7 @@ impl Budget {
         Self {
             max,
             used: AtomicUsize::new(0),
-            freed: Notify::new(),
+            released: Notify::new(),
         }
     }
 
@@ -44,59 +44,59 @@ impl Budget {
         self.max
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.used.load(Ordering::Relaxed) < self.max
     }
 
     /// Takes without asking: what is submitted is counted, not refused.
-    pub(crate) fn take(&self, bytes: usize) {
+    pub(crate) fn charge(&self, bytes: usize) {
         self.used.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn give(&self, bytes: usize) {
+    pub(crate) fn release(&self, bytes: usize) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
-        self.freed.notify_waiters();
+        self.released.notify_waiters();
     }
 
     /// Returns when there is room again.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
-            let freed = self.freed.notified();
-            tokio::pin!(freed);
-            freed.as_mut().enable();
-            if self.has_room() {
+            let released = self.released.notified();
+            tokio::pin!(released);
+            released.as_mut().enable();
+            if self.has_capacity() {
                 return;
             }
-            freed.await;
+            released.await;
         }
     }
 
     /// Waits until `bytes` more fit.
-    pub(crate) async fn admit(self: Arc<Self>, bytes: usize) -> Admitted {
+    pub(crate) async fn admit(self: Arc<Self>, bytes: usize) -> BudgetPermit {
         loop {
-            let freed = self.freed.notified();
-            tokio::pin!(freed);
-            freed.as_mut().enable();
-            let fits = self
+            let released = self.released.notified();
+            tokio::pin!(released);
+            released.as_mut().enable();
+            let charged = self
                 .used
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
                     (used == 0 || used.saturating_add(bytes) <= self.max)
                         .then(|| used.saturating_add(bytes))
                 });
-            if fits.is_ok() {
-                return Admitted {
+            if charged.is_ok() {
+                return BudgetPermit {
                     budget: self.clone(),
                     bytes,
                 };
             }
-            freed.await;
+            released.await;
         }
     }
 }
 
-impl Drop for Admitted {
+impl Drop for BudgetPermit {
     fn drop(&mut self) {
-        self.budget.give(self.bytes);
+        self.budget.release(self.bytes);
     }
 }
 
@@ -107,18 +107,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_body_larger_than_the_bound_is_read_when_nothing_else_is() {
+    async fn an_oversized_body_is_admitted_once_the_budget_is_unused() {
         let budget = Arc::new(Budget::default());
         let small = budget.clone().admit(1).await;
         let mut huge = Box::pin(budget.clone().admit(budget.max() * 2));
-        let waits = tokio::time::timeout(Duration::from_millis(20), &mut huge).await;
-        assert!(waits.is_err(), "something else is being read");
+        let attempt = tokio::time::timeout(Duration::from_millis(20), &mut huge).await;
+        assert!(attempt.is_err(), "the small body still uses the budget");
         drop(small);
         let huge = tokio::time::timeout(Duration::from_secs(5), huge)
             .await
             .expect("admitted alone");
-        assert!(!budget.has_room());
+        assert!(!budget.has_capacity());
         drop(huge);
-        assert!(budget.has_room());
+        assert!(budget.has_capacity());
     }
 }

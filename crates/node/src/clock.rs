@@ -13,15 +13,15 @@ use trellis_types::{
 use crate::WallClock;
 
 /// Samples that the offset is the largest of: about ten seconds of pings.
-const SAMPLES: usize = 50;
+const SAMPLES_MAX: usize = 50;
 
 /// What a node knows of time, as it stands in answers to hello and to vote requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockReading {
     /// Its estimate of cluster time; `None` if it has heard no ping that counts since it started.
-    pub now: Option<Timestamp>,
+    pub cluster_time: Option<Timestamp>,
     /// Cluster time of the last sample behind the estimate.
-    pub sampled: Timestamp,
+    pub last_ping: Timestamp,
     /// Its wall clock in milliseconds since 1970. Only a cold start of all looks at it.
     pub wall_ms: u64,
 }
@@ -34,23 +34,23 @@ pub struct ClockReading {
 ///
 /// Source: design 4.
 #[derive(Debug)]
-pub struct Clocks {
+pub struct ClusterClock {
     base: Instant,
-    wall: WallClock,
-    samples: Mutex<Samples>,
-    heard: Mutex<BTreeMap<NodeId, (ClockReading, Instant)>>,
+    wall_clock: WallClock,
+    samples: Mutex<PingSamples>,
+    peer_readings: Mutex<BTreeMap<NodeId, (ClockReading, Instant)>>,
 }
 
 #[derive(Debug, Default)]
-struct Samples {
+struct PingSamples {
     /// Cluster time minus milliseconds since `base`.
     offsets: VecDeque<i64>,
-    sampled: Timestamp,
+    last_ping: Timestamp,
 }
 
 /// How a leader came to its clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Start {
+pub(crate) enum ClockStart {
     /// From the clock with the newest sample.
     Warm,
     /// Nobody had a clock: from wall clocks, by so many milliseconds ahead of the log.
@@ -63,101 +63,114 @@ pub(crate) enum Start {
 /// A leader's clock: its own monotonic clock from its election.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaderClock {
-    from: Timestamp,
-    at: Instant,
+    start_time: Timestamp,
+    started_at: Instant,
 }
 
 impl LeaderClock {
     pub(crate) fn now(&self, now: Instant) -> Timestamp {
-        self.from
-            .after_ms(ms(now.saturating_duration_since(self.at)))
+        self.start_time
+            .after_ms(to_ms(now.saturating_duration_since(self.started_at)))
     }
 }
 
-impl Default for Clocks {
+impl Default for ClusterClock {
     fn default() -> Self {
-        Self::beside(WallClock::default())
+        Self::new(WallClock::default())
     }
 }
 
-impl Clocks {
+impl ClusterClock {
     /// The clocks of a machine whose wall clock is `wall`. Nothing is known of cluster time yet.
-    pub fn beside(wall: WallClock) -> Self {
+    pub fn new(wall_clock: WallClock) -> Self {
         Self {
             base: crate::now(),
-            wall,
+            wall_clock,
             samples: Mutex::default(),
-            heard: Mutex::default(),
+            peer_readings: Mutex::default(),
         }
     }
 
     /// A ping of a leader that counts, arrived just now.
-    pub(crate) fn sample(&self, at: Timestamp, now: Instant) {
-        let offset = signed(at.0) - signed(self.elapsed(now));
+    pub(crate) fn on_ping(&self, ping_time: Timestamp, now: Instant) {
+        let offset = to_signed(ping_time.0) - to_signed(self.elapsed_ms(now));
         let mut samples = self.samples.lock();
-        if samples.offsets.len() == SAMPLES {
+        if samples.offsets.len() == SAMPLES_MAX {
             samples.offsets.pop_front();
         }
         samples.offsets.push_back(offset);
-        samples.sampled = samples.sampled.max(at);
+        samples.last_ping = samples.last_ping.max(ping_time);
     }
 
     /// Cluster time as this node estimates it; `None` if it has no clock.
     pub fn now(&self) -> Option<Timestamp> {
-        self.at(crate::now())
+        self.estimate_at(crate::now())
     }
 
-    pub(crate) fn at(&self, now: Instant) -> Option<Timestamp> {
+    pub(crate) fn estimate_at(&self, now: Instant) -> Option<Timestamp> {
         let offset = *self.samples.lock().offsets.iter().max()?;
-        let at = offset.saturating_add(signed(self.elapsed(now)));
-        Some(Timestamp(u64::try_from(at).unwrap_or(0)))
+        let estimate = offset.saturating_add(to_signed(self.elapsed_ms(now)));
+        Some(Timestamp(u64::try_from(estimate).unwrap_or(0)))
     }
 
     /// What to answer to hello and to vote requests.
     pub fn reading(&self) -> ClockReading {
-        self.reading_at(crate::now(), self.wall.ms())
+        self.reading_at(crate::now(), self.wall_clock.now_ms())
     }
 
     fn reading_at(&self, now: Instant, wall_ms: u64) -> ClockReading {
         ClockReading {
-            now: self.at(now),
-            sampled: self.samples.lock().sampled,
+            cluster_time: self.estimate_at(now),
+            last_ping: self.samples.lock().last_ping,
             wall_ms,
         }
     }
 
     /// Milliseconds since 1970 by the lower median of the wall clocks that this node knows, so that one wrong
     /// clock does no harm.
-    pub fn wall_ms(&self) -> u64 {
+    pub fn median_wall_ms(&self) -> u64 {
         let now = crate::now();
-        let mut walls = vec![self.wall.ms()];
-        walls.extend(self.heard.lock().values().map(|(reading, at)| {
-            reading
-                .wall_ms
-                .saturating_add(ms(now.saturating_duration_since(*at)))
-        }));
-        walls.sort_unstable();
-        let middle = walls.len().saturating_sub(1) / 2;
-        walls.get(middle).copied().unwrap_or_default()
+        let mut wall_times = vec![self.wall_clock.now_ms()];
+        wall_times.extend(
+            self.peer_readings
+                .lock()
+                .values()
+                .map(|(reading, received_at)| {
+                    reading
+                        .wall_ms
+                        .saturating_add(to_ms(now.saturating_duration_since(*received_at)))
+                }),
+        );
+        wall_times.sort_unstable();
+        let middle = wall_times.len().saturating_sub(1) / 2;
+        wall_times.get(middle).copied().unwrap_or_default()
     }
 
     /// What another node answered to hello or to a vote request, just now.
-    pub fn heard(&self, node: NodeId, reading: ClockReading) {
-        self.heard_at(node, reading, crate::now());
+    pub fn record_reading(&self, node: NodeId, reading: ClockReading) {
+        self.record_reading_at(node, reading, crate::now());
     }
 
     /// What another node answered, and when that arrived here. An older answer of the same node is
     /// forgotten, a newer one is not.
-    pub(crate) fn heard_at(&self, node: NodeId, reading: ClockReading, at: Instant) {
-        let mut heard = self.heard.lock();
-        if heard.get(&node).is_none_or(|(_, before)| *before <= at) {
-            heard.insert(node, (reading, at));
+    pub(crate) fn record_reading_at(
+        &self,
+        node: NodeId,
+        reading: ClockReading,
+        received_at: Instant,
+    ) {
+        let mut readings = self.peer_readings.lock();
+        if readings
+            .get(&node)
+            .is_none_or(|(_, previous)| *previous <= received_at)
+        {
+            readings.insert(node, (reading, received_at));
         }
     }
 
     /// Forgets nodes for which `keep` is false.
-    pub fn retain(&self, keep: impl Fn(NodeId) -> bool) {
-        self.heard.lock().retain(|node, _| keep(*node));
+    pub fn retain_peers(&self, keep: impl Fn(NodeId) -> bool) {
+        self.peer_readings.lock().retain(|node, _| keep(*node));
     }
 
     /// The clock of a new leader. `last` is the last `at` in the log, 0 for an empty machine.
@@ -165,51 +178,64 @@ impl Clocks {
     /// It takes the clock with the newest sample among its own and those it has heard. Only if
     /// there is none the start is cold: then the lower median of the wall clocks, if that is later
     /// than `last`, at most `max_downtime` later.
-    pub(crate) fn begin_to_lead(
+    pub(crate) fn start_leader_clock(
         &self,
-        last: Timestamp,
+        last_timestamp: Timestamp,
         max_downtime: Duration,
         now: Instant,
-    ) -> (LeaderClock, Start) {
-        let mut readings = vec![self.reading_at(now, self.wall.ms())];
-        readings.extend(self.heard.lock().values().map(|(reading, at)| {
-            let since = ms(now.saturating_duration_since(*at));
-            ClockReading {
-                now: reading.now.map(|clock| clock.after_ms(since)),
-                sampled: reading.sampled,
-                wall_ms: reading.wall_ms.saturating_add(since),
-            }
-        }));
-        let newest = readings
+    ) -> (LeaderClock, ClockStart) {
+        let mut readings = vec![self.reading_at(now, self.wall_clock.now_ms())];
+        readings.extend(
+            self.peer_readings
+                .lock()
+                .values()
+                .map(|(reading, received_at)| {
+                    let age_ms = to_ms(now.saturating_duration_since(*received_at));
+                    ClockReading {
+                        cluster_time: reading
+                            .cluster_time
+                            .map(|estimate| estimate.after_ms(age_ms)),
+                        last_ping: reading.last_ping,
+                        wall_ms: reading.wall_ms.saturating_add(age_ms),
+                    }
+                }),
+        );
+        let freshest = readings
             .iter()
-            .filter_map(|reading| Some((reading.sampled, reading.now?)))
+            .filter_map(|reading| Some((reading.last_ping, reading.cluster_time?)))
             .max();
-        let newest = match planted(Bug::WallClockOfLeader) {
-            true => Some((last, Timestamp(self.reading().wall_ms))),
-            false => newest,
+        let freshest = match planted(Bug::WallClockOfLeader) {
+            true => Some((last_timestamp, Timestamp(self.reading().wall_ms))),
+            false => freshest,
         };
-        let (from, start) = match newest {
-            Some((_, clock)) => (clock.max(last), Start::Warm),
+        let (start_time, start) = match freshest {
+            Some((_, estimate)) => (estimate.max(last_timestamp), ClockStart::Warm),
             None => {
-                let from = cold(&mut readings, last, max_downtime);
-                let step_ms = from.ms_since(last);
-                (from, Start::Cold { step_ms })
+                let start_time = cold_start_time(&mut readings, last_timestamp, max_downtime);
+                let step_ms = start_time.ms_since(last_timestamp);
+                (start_time, ClockStart::Cold { step_ms })
             }
         };
-        (LeaderClock { from, at: now }, start)
+        (
+            LeaderClock {
+                start_time,
+                started_at: now,
+            },
+            start,
+        )
     }
 
-    fn elapsed(&self, now: Instant) -> u64 {
-        ms(now.saturating_duration_since(self.base))
+    fn elapsed_ms(&self, now: Instant) -> u64 {
+        to_ms(now.saturating_duration_since(self.base))
     }
 }
 
 impl From<ClockReading> for pb::Clock {
     fn from(reading: ClockReading) -> Self {
         Self {
-            now: reading.now.map(|now| now.0),
-            sampled: reading.sampled.0,
-            wall: reading.wall_ms,
+            cluster_time: reading.cluster_time.map(|now| now.0),
+            last_ping: reading.last_ping.0,
+            wall_ms: reading.wall_ms,
         }
     }
 }
@@ -217,30 +243,34 @@ impl From<ClockReading> for pb::Clock {
 impl From<pb::Clock> for ClockReading {
     fn from(clock: pb::Clock) -> Self {
         Self {
-            now: clock.now.map(Timestamp),
-            sampled: Timestamp(clock.sampled),
-            wall_ms: clock.wall,
+            cluster_time: clock.cluster_time.map(Timestamp),
+            last_ping: Timestamp(clock.last_ping),
+            wall_ms: clock.wall_ms,
         }
     }
 }
 
-fn cold(readings: &mut [ClockReading], last: Timestamp, max_downtime: Duration) -> Timestamp {
+fn cold_start_time(
+    readings: &mut [ClockReading],
+    last_timestamp: Timestamp,
+    max_downtime: Duration,
+) -> Timestamp {
     readings.sort_unstable_by_key(|reading| reading.wall_ms);
     let median = readings
         .get(readings.len().saturating_sub(1) / 2)
-        .map_or(last, |reading| Timestamp(reading.wall_ms));
-    let ceiling = match last {
+        .map_or(last_timestamp, |reading| Timestamp(reading.wall_ms));
+    let ceiling = match last_timestamp {
         Timestamp(0) => median,
-        last => last.after_ms(ms(max_downtime)),
+        last_timestamp => last_timestamp.after_ms(to_ms(max_downtime)),
     };
-    median.min(ceiling).max(last)
+    median.min(ceiling).max(last_timestamp)
 }
 
-fn ms(duration: Duration) -> u64 {
+fn to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn signed(ms: u64) -> i64 {
+fn to_signed(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
@@ -250,101 +280,125 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(24 * 3600);
 
-    fn later(clocks: &Clocks, ms: u64) -> Instant {
-        clocks.base + Duration::from_millis(ms)
+    fn after_base(clock: &ClusterClock, ms: u64) -> Instant {
+        clock.base + Duration::from_millis(ms)
     }
 
     #[test]
-    fn a_late_ping_does_no_harm_and_an_early_one_counts_for_fifty() {
-        let clocks = Clocks::default();
-        assert_eq!(clocks.at(later(&clocks, 0)), None, "no ping, no clock");
-        clocks.sample(Timestamp(10_000), later(&clocks, 100));
+    fn a_delayed_ping_is_ignored_and_old_samples_expire() {
+        let clock = ClusterClock::default();
+        assert_eq!(
+            clock.estimate_at(after_base(&clock, 0)),
+            None,
+            "there is no estimate before the first ping"
+        );
+        clock.on_ping(Timestamp(10_000), after_base(&clock, 100));
         // This one was 70 ms longer on its way.
-        clocks.sample(Timestamp(10_200), later(&clocks, 370));
-        assert_eq!(clocks.at(later(&clocks, 500)), Some(Timestamp(10_400)));
+        clock.on_ping(Timestamp(10_200), after_base(&clock, 370));
+        assert_eq!(
+            clock.estimate_at(after_base(&clock, 500)),
+            Some(Timestamp(10_400))
+        );
         // A leader whose clock runs slower: after fifty samples nothing is left of the old ones.
         for step in 1..=50 {
-            clocks.sample(
+            clock.on_ping(
                 Timestamp(10_200 + step * 100),
-                later(&clocks, 370 + step * 100),
+                after_base(&clock, 370 + step * 100),
             );
         }
-        assert_eq!(clocks.at(later(&clocks, 5_370)), Some(Timestamp(15_200)));
+        assert_eq!(
+            clock.estimate_at(after_base(&clock, 5_370)),
+            Some(Timestamp(15_200))
+        );
     }
 
     #[test]
-    fn a_new_leader_takes_the_clock_with_the_newest_sample() {
-        let clocks = Clocks::default();
-        clocks.sample(Timestamp(50_000), later(&clocks, 0));
-        clocks.heard.lock().insert(
+    fn a_new_leader_continues_from_the_freshest_estimate() {
+        let clock = ClusterClock::default();
+        clock.on_ping(Timestamp(50_000), after_base(&clock, 0));
+        clock.peer_readings.lock().insert(
             NodeId(2),
             (
                 ClockReading {
-                    now: Some(Timestamp(52_100)),
-                    sampled: Timestamp(52_000),
+                    cluster_time: Some(Timestamp(52_100)),
+                    last_ping: Timestamp(52_000),
                     wall_ms: 9,
                 },
-                later(&clocks, 1_000),
+                after_base(&clock, 1_000),
             ),
         );
-        let (leading, start) = clocks.begin_to_lead(Timestamp(51_000), DAY, later(&clocks, 1_500));
-        assert_eq!(start, Start::Warm);
-        assert_eq!(leading.now(later(&clocks, 1_500)), Timestamp(52_600));
-        assert_eq!(leading.now(later(&clocks, 2_500)), Timestamp(53_600));
+        let (leader_clock, start) =
+            clock.start_leader_clock(Timestamp(51_000), DAY, after_base(&clock, 1_500));
+        assert_eq!(start, ClockStart::Warm);
+        assert_eq!(
+            leader_clock.now(after_base(&clock, 1_500)),
+            Timestamp(52_600)
+        );
+        assert_eq!(
+            leader_clock.now(after_base(&clock, 2_500)),
+            Timestamp(53_600)
+        );
     }
 
     #[test]
-    fn a_new_leader_who_knows_the_clock_does_not_look_at_the_wall() {
+    fn a_new_leader_with_an_estimate_ignores_its_wall_clock() {
         let hour = 3_600_000;
-        for wall in [0, 50_000, 1_000 * hour] {
-            let clocks = Clocks::beside(WallClock::new(move || wall));
-            clocks.sample(Timestamp(50_000), later(&clocks, 0));
-            let (leading, start) = clocks.begin_to_lead(Timestamp(50_000), DAY, later(&clocks, 10));
-            assert_eq!(start, Start::Warm);
-            assert_eq!(leading.now(later(&clocks, 10)), Timestamp(50_010));
+        for wall_ms in [0, 50_000, 1_000 * hour] {
+            let clock = ClusterClock::new(WallClock::new(move || wall_ms));
+            clock.on_ping(Timestamp(50_000), after_base(&clock, 0));
+            let (leader_clock, start) =
+                clock.start_leader_clock(Timestamp(50_000), DAY, after_base(&clock, 10));
+            assert_eq!(start, ClockStart::Warm);
+            assert_eq!(leader_clock.now(after_base(&clock, 10)), Timestamp(50_010));
         }
     }
 
     #[test]
     fn one_wrong_wall_clock_among_three_does_not_matter() {
-        for (own, others) in [(7, [5, 900_000]), (900_000, [5, 7]), (0, [7, 9])] {
-            let clocks = Clocks::beside(WallClock::new(move || own));
+        for (own_wall_ms, others) in [(7, [5, 900_000]), (900_000, [5, 7]), (0, [7, 9])] {
+            let clock = ClusterClock::new(WallClock::new(move || own_wall_ms));
             for (node, wall_ms) in others.into_iter().enumerate() {
                 let reading = ClockReading {
                     wall_ms,
                     ..ClockReading::default()
                 };
-                clocks.heard(NodeId(node as u64), reading);
+                clock.record_reading(NodeId(node as u64), reading);
             }
-            let wall = clocks.wall_ms();
-            assert!((7..1_000).contains(&wall), "{wall} ms");
+            let median = clock.median_wall_ms();
+            assert!((7..1_000).contains(&median), "{median} ms");
         }
     }
 
     #[test]
-    fn time_in_the_log_is_never_undercut() {
-        let clocks = Clocks::default();
-        clocks.sample(Timestamp(50_000), later(&clocks, 0));
-        let (leading, _) = clocks.begin_to_lead(Timestamp(70_000), DAY, later(&clocks, 10));
-        assert_eq!(leading.now(later(&clocks, 10)), Timestamp(70_000));
+    fn a_new_leader_never_starts_before_the_last_entry() {
+        let clock = ClusterClock::default();
+        clock.on_ping(Timestamp(50_000), after_base(&clock, 0));
+        let (leader_clock, _) =
+            clock.start_leader_clock(Timestamp(70_000), DAY, after_base(&clock, 10));
+        assert_eq!(leader_clock.now(after_base(&clock, 10)), Timestamp(70_000));
     }
 
-    fn cold_start(walls: &[u64], last: u64, downtime: Duration) -> (u64, Start) {
-        let own = walls[0];
-        let clocks = Clocks::beside(WallClock::new(move || own));
-        let now = later(&clocks, 0);
-        for (node, wall_ms) in walls.iter().enumerate().skip(1) {
+    fn cold_start(
+        wall_times: &[u64],
+        last_timestamp: u64,
+        downtime: Duration,
+    ) -> (u64, ClockStart) {
+        let own_wall_ms = wall_times[0];
+        let clock = ClusterClock::new(WallClock::new(move || own_wall_ms));
+        let now = after_base(&clock, 0);
+        for (node, wall_ms) in wall_times.iter().enumerate().skip(1) {
             let reading = ClockReading {
                 wall_ms: *wall_ms,
                 ..ClockReading::default()
             };
-            clocks
-                .heard
+            clock
+                .peer_readings
                 .lock()
                 .insert(NodeId(node as u64), (reading, now));
         }
-        let (leading, start) = clocks.begin_to_lead(Timestamp(last), downtime, now);
-        (leading.now(now).0, start)
+        let (leader_clock, start) =
+            clock.start_leader_clock(Timestamp(last_timestamp), downtime, now);
+        (leader_clock.now(now).0, start)
     }
 
     #[test]
@@ -353,7 +407,7 @@ mod tests {
         // Delays ran on while everything was off; one wild clock does not matter.
         assert_eq!(
             cold_start(&[9 * hour, 5 * hour, 400 * hour], hour, DAY),
-            (9 * hour, Start::Cold { step_ms: 8 * hour })
+            (9 * hour, ClockStart::Cold { step_ms: 8 * hour })
         );
         assert_eq!(cold_start(&[9 * hour, 5 * hour], hour, DAY).0, 5 * hour);
         // At most a day after the last entry …

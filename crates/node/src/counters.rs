@@ -1,4 +1,4 @@
-use trellis_wire::beanstalk::Counted;
+use trellis_wire::beanstalk::StatsCounter;
 
 /// What the front end of one run of a node counts. Never replicated; gathered from all nodes when
 /// a client asks.
@@ -7,7 +7,7 @@ use trellis_wire::beanstalk::Counted;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Commands by [`Counted::index`].
-    pub commands: [u64; Counted::ALL.len()],
+    pub commands: [u64; StatsCounter::ALL.len()],
     /// Open connections.
     pub connections: u64,
     /// Open connections that have put.
@@ -19,16 +19,16 @@ pub struct Counters {
 }
 
 impl Counters {
-    pub(crate) fn count(&mut self, counted: Counted) {
-        if let Some(counter) = self.commands.get_mut(counted.index()) {
+    pub(crate) fn count(&mut self, command: StatsCounter) {
+        if let Some(counter) = self.commands.get_mut(command.index()) {
             *counter += 1;
         }
     }
 
     /// Adds another node's.
     pub fn add(&mut self, other: &Self) {
-        for (mine, theirs) in self.commands.iter_mut().zip(other.commands) {
-            *mine = mine.saturating_add(theirs);
+        for (total, count) in self.commands.iter_mut().zip(other.commands) {
+            *total = total.saturating_add(count);
         }
         self.connections = self.connections.saturating_add(other.connections);
         self.producers = self.producers.saturating_add(other.producers);

@@ -5,7 +5,7 @@ use std::{
 };
 
 use trellis_consensus::Transport;
-use trellis_rpc::{Network, Tcp};
+use trellis_rpc::{Network, TcpNetwork};
 
 /// What surrounds a process, its disk apart: the operating system's in a cluster, made up in a
 /// simulation.
@@ -14,17 +14,17 @@ pub struct Environment {
     /// What carries bytes between nodes.
     pub network: Arc<dyn Network>,
     /// The machine's wall clock.
-    pub wall: WallClock,
+    pub wall_clock: WallClock,
     /// What stands between Raft and its transport; usually nothing.
-    pub between: fn(Arc<dyn Transport>) -> Arc<dyn Transport>,
+    pub wrap_transport: fn(Arc<dyn Transport>) -> Arc<dyn Transport>,
 }
 
 impl Default for Environment {
     fn default() -> Self {
         Self {
-            network: Arc::new(Tcp::default()),
-            wall: WallClock::default(),
-            between: |transport| transport,
+            network: Arc::new(TcpNetwork::default()),
+            wall_clock: WallClock::default(),
+            wrap_transport: |transport| transport,
         }
     }
 }
@@ -35,12 +35,12 @@ pub struct WallClock(Arc<dyn Fn() -> u64 + Send + Sync>);
 
 impl WallClock {
     /// One that tells what `ms` tells: milliseconds since 1970.
-    pub fn new(ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self(Arc::new(ms))
+    pub fn new(now_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        Self(Arc::new(now_ms))
     }
 
     /// Milliseconds since 1970.
-    pub fn ms(&self) -> u64 {
+    pub fn now_ms(&self) -> u64 {
         (self.0)()
     }
 }
@@ -49,9 +49,9 @@ impl Default for WallClock {
     /// The operating system's.
     fn default() -> Self {
         Self::new(|| {
-            let since = SystemTime::now().duration_since(UNIX_EPOCH);
-            since.map_or(0, |since| {
-                u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+            let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+            since_epoch.map_or(0, |since_epoch| {
+                u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
             })
         })
     }
@@ -59,6 +59,6 @@ impl Default for WallClock {
 
 impl fmt::Debug for WallClock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "WallClock({} ms)", self.ms())
+        write!(f, "WallClock({} ms)", self.now_ms())
     }
 }

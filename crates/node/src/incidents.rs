@@ -17,11 +17,11 @@ const RECENT_QUEUES_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub(crate) struct Incidents {
     total: u64,
-    of_queues: u64,
+    queue_count: u64,
     /// For each queue, the value of `of_queues` after its latest incident.
     recent: BTreeMap<TubeName, u64>,
     /// The highest value that was removed from `recent`.
-    forgotten: u64,
+    last_evicted: u64,
 }
 
 impl Incidents {
@@ -30,27 +30,29 @@ impl Incidents {
         self.total += 1;
     }
 
-    pub(crate) fn add_for(&mut self, queue: TubeName) {
+    pub(crate) fn add_for_queue(&mut self, queue: TubeName) {
         self.total += 1;
-        self.of_queues += 1;
-        self.recent.insert(queue, self.of_queues);
+        self.queue_count += 1;
+        self.recent.insert(queue, self.queue_count);
         if self.recent.len() > RECENT_QUEUES_MAX {
             let oldest = self.recent.values().min().copied().unwrap_or_default();
             self.recent.retain(|_, number| *number > oldest);
-            self.forgotten = oldest;
+            self.last_evicted = oldest;
         }
     }
 
     pub(crate) fn report(&self) -> IncidentReport {
         let recent = self.recent.iter();
         let queues = pb::QueueIncidents {
-            count: self.of_queues,
-            forgotten: self.forgotten,
-            recent: recent.map(|(queue, at)| (queue.to_string(), *at)).collect(),
+            count: self.queue_count,
+            last_evicted: self.last_evicted,
+            recent: recent
+                .map(|(queue, number)| (queue.to_string(), *number))
+                .collect(),
         };
         IncidentReport {
             total: self.total,
-            queues: (self.of_queues > 0).then_some(queues),
+            queues: (self.queue_count > 0).then_some(queues),
         }
     }
 }
@@ -64,33 +66,33 @@ pub(crate) struct IncidentReport {
 
 /// What an observer has seen of one node's incidents.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SeenIncidents {
+pub(crate) struct IncidentCursor {
     total: u64,
-    of_queues: u64,
+    queue_count: u64,
 }
 
-impl SeenIncidents {
+impl IncidentCursor {
     /// Adds the incidents since the previous report to `faults`.
     pub(crate) fn update(&mut self, report: IncidentReport, faults: &mut Faults) {
         let queues = report.queues.unwrap_or_default();
-        let now = Self {
+        let current = Self {
             total: report.total,
-            of_queues: queues.count,
+            queue_count: queues.count,
         };
-        let before = std::mem::replace(self, now);
-        faults.cluster |= now.of_cluster() != before.of_cluster()
-            || now.of_queues < before.of_queues
-            || queues.forgotten > before.of_queues;
+        let previous = std::mem::replace(self, current);
+        faults.cluster |= current.cluster_count() != previous.cluster_count()
+            || current.queue_count < previous.queue_count
+            || queues.last_evicted > previous.queue_count;
         let new = queues
             .recent
             .into_iter()
-            .filter(|(_, at)| *at > before.of_queues);
+            .filter(|(_, number)| *number > previous.queue_count);
         let names = new.filter_map(|(queue, _)| TubeName::parse(queue.as_bytes()).ok());
         faults.queues.extend(names);
     }
 
-    fn of_cluster(self) -> u64 {
-        self.total.wrapping_sub(self.of_queues)
+    fn cluster_count(self) -> u64 {
+        self.total.wrapping_sub(self.queue_count)
     }
 }
 
@@ -118,32 +120,32 @@ mod tests {
         TubeName::parse(format!("q{number}").as_bytes()).expect("a valid name")
     }
 
-    fn observe(seen: &mut SeenIncidents, report: IncidentReport) -> (bool, Vec<TubeName>) {
+    fn observe(cursor: &mut IncidentCursor, report: IncidentReport) -> (bool, Vec<TubeName>) {
         let mut faults = Faults::default();
-        seen.update(report, &mut faults);
+        cursor.update(report, &mut faults);
         (faults.cluster, faults.queues.into_iter().collect())
     }
 
     #[test]
-    fn an_incident_of_one_queue_is_seen_once_and_affects_no_other() {
-        let (mut node, mut seen) = (Incidents::default(), SeenIncidents::default());
-        for number in (0..3 * RECENT_QUEUES_MAX).flat_map(|it| [it, it]) {
-            node.add_for(queue(number));
+    fn a_queue_incident_is_observed_once_and_affects_no_other_queue() {
+        let (mut node, mut cursor) = (Incidents::default(), IncidentCursor::default());
+        for number in (0..3 * RECENT_QUEUES_MAX).flat_map(|index| [index, index]) {
+            node.add_for_queue(queue(number));
             assert_eq!(
-                observe(&mut seen, node.report()),
+                observe(&mut cursor, node.report()),
                 (false, vec![queue(number)])
             );
-            assert_eq!(observe(&mut seen, node.report()), (false, vec![]));
+            assert_eq!(observe(&mut cursor, node.report()), (false, vec![]));
         }
         node.add();
-        assert_eq!(observe(&mut seen, node.report()), (true, vec![]));
+        assert_eq!(observe(&mut cursor, node.report()), (true, vec![]));
     }
 
     #[test]
     fn incidents_of_too_many_queues_affect_all() {
         let mut node = Incidents::default();
-        (0..=RECENT_QUEUES_MAX).for_each(|number| node.add_for(queue(number)));
-        assert!(observe(&mut SeenIncidents::default(), node.report()).0);
+        (0..=RECENT_QUEUES_MAX).for_each(|number| node.add_for_queue(queue(number)));
+        assert!(observe(&mut IncidentCursor::default(), node.report()).0);
     }
 
     #[test]
@@ -153,7 +155,7 @@ mod tests {
             queues: None,
         };
         assert_eq!(
-            observe(&mut SeenIncidents::default(), report),
+            observe(&mut IncidentCursor::default(), report),
             (true, vec![])
         );
     }

@@ -8,77 +8,79 @@
 //!
 //! See design 4 to 9, 11, 12, 14.
 
-mod answer;
-mod archive;
+mod apply;
 mod boot;
 mod budget;
-mod call;
 mod clock;
-mod core;
 mod counters;
+mod data_plane;
+mod drain_policy;
 mod environment;
 mod groups;
+mod handle;
+mod history;
 mod incidents;
 mod leader;
-mod listener;
 mod managed;
-mod members;
 pub mod membership;
 mod metrics;
 mod node;
-mod origin;
 mod peer_calls;
 mod peer_service;
 mod queue_metrics;
-mod reply_sink;
+mod reply;
+mod reply_queue;
+mod request;
 mod server_stats;
 mod session;
+mod session_handle;
 mod settings;
-mod shedding;
 mod spare_capacity;
 mod totals;
 pub mod upkeep;
 
-pub use answer::{Answer, Delivered, TubeStats};
-pub use archive::{ArchiveReader, RecordId, StoredRecord, Term};
+pub use apply::DataPlaneObserver;
 pub use boot::*;
-pub use budget::Admitted;
-pub use call::{Call, Refer, Routed};
-pub use clock::{ClockReading, Clocks};
-pub use core::{Core, CoreParts, DoorState, DrainGuard, LeadError, Unanswered, Worker};
+pub use budget::BudgetPermit;
+pub use clock::{ClockReading, ClusterClock};
 pub use counters::Counters;
+pub use data_plane::{
+    DataPlane, DataPlaneParts, DrainGuard, LeaderCommandError, ServingState, SubmitError, Worker,
+};
 pub use environment::{Environment, WallClock};
 pub use groups::{
-    ForwardError, ForwardedResponse, GrantedLeases, GroupsOverview, HttpHeader, ListedGroup,
-    ListedRule, PassedAnswer, PassedCaller, PassedRequest, PeerApi, RemoteWorker, WorkerHears,
-    WorkerSays,
+    ForwardError, ForwardedCaller, ForwardedChunk, ForwardedRequest, ForwardedResponse,
+    GrantedLeases, GroupsOverview, HttpHeader, ListedGroup, ListedRule, PeerApi, RemoteWorker,
+    WorkerDownstream, WorkerUpstream,
 };
-pub use listener::CoreListener;
+pub use handle::ClusterHandle;
+pub use history::{IndexTerm, MessageHistory, RecordId, StoredRecord};
 pub use managed::{CommandError, ManagedCommand, PauseTube, PullOutcome, load_body};
-pub use members::Members;
 pub use metrics::NodeMetrics;
 pub use node::Node;
-pub use origin::Refused;
 pub use peer_calls::{GrpcPeers, PeerCalls};
 pub use queue_metrics::{BUCKET_BOUNDS_MS, Histogram, QueueMetrics, Times};
-pub use reply_sink::{CloseReason, ReplySink};
+pub use reply::{DeliveredMessage, SessionReply, TubeStats};
+pub use reply_queue::{CloseReason, ReplySink};
+pub use request::{RoutedRequest, SessionRequest, TubeRefChange};
 pub use server_stats::ServerStats;
-pub use session::Session;
-pub use settings::{KeepReservations, NodeSettings, Reads};
-pub use trellis_consensus::{Owed, blocking};
+pub use session::OpenSessionError;
+pub use session_handle::Session;
+pub use settings::{KeepReservations, NodeSettings, ReadConsistency};
+pub use trellis_consensus::{PinnedBody, blocking};
 
 /// The two state machines of a node as values, for a search over everything that may happen to
 /// them. Only with the feature `model`, which no product build has.
 #[cfg(feature = "model")]
 pub mod model {
     pub use crate::{
-        leader::{ModelDeliveries, ModelMerger},
-        origin::model::{Heard, ModelOrigin, Poll},
+        leader::{ModelBatcher, ModelDeliveryLeases},
+        session::model::{ClientOutput, ModelSessionTable, PendingPoll},
     };
 }
 
 pub(crate) use budget::Budget;
-pub(crate) use reply_sink::Line;
+pub(crate) use reply_queue::ReplyQueue;
 
 /// This process' monotonic clock; a test may wind it by tokio's. Nothing here reads another one.
 pub(crate) fn now() -> std::time::Instant {
@@ -86,13 +88,17 @@ pub(crate) fn now() -> std::time::Instant {
 }
 
 /// How long ago `moment` was, on that clock.
-pub(crate) fn since(moment: std::time::Instant) -> std::time::Duration {
-    now().saturating_duration_since(moment)
+pub(crate) fn since(earlier: std::time::Instant) -> std::time::Duration {
+    now().saturating_duration_since(earlier)
 }
 
 /// Whether others are at work at `now`, if something of theirs was seen last at `seen`. What is long
 /// rests for them between its portions.
-pub(crate) fn others_work(seen: Option<std::time::Instant>, now: std::time::Instant) -> bool {
-    const WITHIN: std::time::Duration = std::time::Duration::from_millis(500);
-    seen.is_some_and(|seen| now.saturating_duration_since(seen) <= WITHIN)
+pub(crate) fn is_other_work_recent(
+    last_other_work: Option<std::time::Instant>,
+    now: std::time::Instant,
+) -> bool {
+    const RECENT_MAX: std::time::Duration = std::time::Duration::from_millis(500);
+    last_other_work
+        .is_some_and(|last_other_work| now.saturating_duration_since(last_other_work) <= RECENT_MAX)
 }

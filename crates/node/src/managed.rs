@@ -3,29 +3,30 @@
 use std::io;
 
 use bytes::Bytes;
-use trellis_consensus::{Owed, blocking};
+use trellis_consensus::{PinnedBody, blocking};
 use trellis_queue::{
     Command,
     managed::{
-        Act, DropQueue, Pull, Refusal, ReplaceDocument, Send, Sent, SetQueue, Settle, Settled, Told,
+        BulkCommand, DropQueue, ManagedReply, PullCommand, QueueError, ReplaceDocument,
+        SendCommand, SendOutcome, SetQueue, SettleCommand, SettleOutcome,
     },
 };
 use trellis_types::{Seconds, TubeName};
 
-use crate::{Answer, Core, Delivered, Unanswered, Worker, membership};
+use crate::{DataPlane, DeliveredMessage, SessionReply, SubmitError, Worker, membership};
 
 /// Why a command did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// The state machine refused it. Nothing changed.
     #[error("refused: {0:?}")]
-    Refused(Refusal),
+    Refused(QueueError),
     /// The cluster did not reply.
     #[error(transparent)]
-    Unanswered(#[from] Unanswered),
+    Submit(#[from] SubmitError),
     /// The cluster cannot reach the feature level that the command requires.
-    #[error("{}", .0.why)]
-    FeatureLevel(membership::Refused),
+    #[error("{}", .0.reason)]
+    FeatureLevel(membership::AdminError),
     /// This node accepts no new messages (SIGUSR1).
     #[error("this node is draining")]
     Draining,
@@ -34,15 +35,15 @@ pub enum CommandError {
     UnexpectedReply,
 }
 
-impl From<Refusal> for CommandError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+impl From<QueueError> for CommandError {
+    fn from(error: QueueError) -> Self {
+        Self::Refused(error)
     }
 }
 
-impl From<membership::Refused> for CommandError {
-    fn from(refused: membership::Refused) -> Self {
-        Self::FeatureLevel(refused)
+impl From<membership::AdminError> for CommandError {
+    fn from(error: membership::AdminError) -> Self {
+        Self::FeatureLevel(error)
     }
 }
 
@@ -55,36 +56,36 @@ pub trait ManagedCommand {
     fn into_command(self) -> Command;
 
     /// Extracts the reply; `None` if the answer is of another kind.
-    fn reply(answer: Answer) -> Option<Self::Reply>;
+    fn reply(reply: SessionReply) -> Option<Self::Reply>;
 
     /// Interprets the outcome of [`Self::into_command`].
-    fn result(answer: Result<Answer, Unanswered>) -> Result<Self::Reply, CommandError> {
-        let answer = answer?;
-        if let Answer::Told(told) = &answer
-            && let Told::Refused(refusal) = **told
+    fn result(reply: Result<SessionReply, SubmitError>) -> Result<Self::Reply, CommandError> {
+        let reply = reply?;
+        if let SessionReply::Managed(managed) = &reply
+            && let ManagedReply::Refused(error) = **managed
         {
-            return Err(refusal.into());
+            return Err(error.into());
         }
-        match answer {
-            Answer::Draining => Err(CommandError::Draining),
-            answer => Self::reply(answer).ok_or(CommandError::UnexpectedReply),
+        match reply {
+            SessionReply::Draining => Err(CommandError::Draining),
+            reply => Self::reply(reply).ok_or(CommandError::UnexpectedReply),
         }
     }
 }
 
 macro_rules! commands {
-    ($($name:ident -> $reply:ty: $told:pat => $value:expr;)+) => {$(
+    ($($name:ident as $variant:ident -> $reply:ty: $managed:pat => $value:expr;)+) => {$(
         impl ManagedCommand for $name {
             type Reply = $reply;
 
             fn into_command(self) -> Command {
-                Command::$name(Box::new(self))
+                Command::$variant(Box::new(self))
             }
 
-            fn reply(answer: Answer) -> Option<$reply> {
-                let Answer::Told(told) = answer else { return None };
-                match *told {
-                    $told => Some($value),
+            fn reply(reply: SessionReply) -> Option<$reply> {
+                let SessionReply::Managed(managed) = reply else { return None };
+                match *managed {
+                    $managed => Some($value),
                     _ => None,
                 }
             }
@@ -93,24 +94,24 @@ macro_rules! commands {
 }
 
 commands! {
-    Send -> Vec<Sent>: Told::Sent(sent) => sent;
-    Settle -> Vec<Settled>: Told::Settled(settled) => settled;
-    SetQueue -> u64: Told::Set { version } => version;
-    DropQueue -> (): Told::Dropped => ();
-    Act -> u32: Told::Acted(count) => count;
-    ReplaceDocument -> Option<Sent>: Told::Replaced { sent, .. } => sent;
+    SendCommand as Send -> Vec<SendOutcome>: ManagedReply::Sent(sent) => sent;
+    SettleCommand as Settle -> Vec<SettleOutcome>: ManagedReply::Settled(settled) => settled;
+    SetQueue as SetQueue -> u64: ManagedReply::QueueSet { version } => version;
+    DropQueue as DropQueue -> (): ManagedReply::QueueDropped => ();
+    BulkCommand as Bulk -> u32: ManagedReply::BulkApplied(count) => count;
+    ReplaceDocument as ReplaceDocument -> Option<SendOutcome>: ManagedReply::DocumentReplaced { sent, .. } => sent;
 }
 
-impl ManagedCommand for Pull {
-    type Reply = Vec<Delivered>;
+impl ManagedCommand for PullCommand {
+    type Reply = Vec<DeliveredMessage>;
 
     fn into_command(self) -> Command {
         Command::Pull(Box::new(self))
     }
 
-    fn reply(answer: Answer) -> Option<Self::Reply> {
-        match answer {
-            Answer::Pulled(messages) => Some(messages),
+    fn reply(reply: SessionReply) -> Option<Self::Reply> {
+        match reply {
+            SessionReply::Pulled(messages) => Some(messages),
             _ => None,
         }
     }
@@ -133,41 +134,44 @@ impl ManagedCommand for PauseTube {
         Command::PauseTube { tube, delay }
     }
 
-    fn reply(answer: Answer) -> Option<bool> {
-        match answer {
-            Answer::Paused => Some(true),
-            Answer::NotFound => Some(false),
+    fn reply(reply: SessionReply) -> Option<bool> {
+        match reply {
+            SessionReply::Paused => Some(true),
+            SessionReply::NotFound => Some(false),
             _ => None,
         }
     }
 }
 
-impl Core {
+impl DataPlane {
     /// Executes one command. Dropping the future cancels a pull, as for [`Self::ask`].
     pub async fn execute<C: ManagedCommand>(&self, command: C) -> Result<C::Reply, CommandError> {
-        C::result(self.ask(command.into_command()).await)
+        C::result(self.submit(command.into_command()).await)
     }
 }
 
 /// The outcome of [`Worker::pull`], with the worker unless its session has ended.
-pub type PullOutcome = (Option<Worker>, Result<Vec<Delivered>, CommandError>);
+pub type PullOutcome = (Option<Worker>, Result<Vec<DeliveredMessage>, CommandError>);
 
 impl Worker {
     /// Waits for messages until `cancel` resolves. Messages that arrive at that moment are still returned.
-    pub async fn pull(self, pull: Pull, cancel: impl Future<Output = ()>) -> PullOutcome {
-        let (worker, answer) = self.wait(pull.into_command(), cancel).await;
-        (worker, Pull::result(answer))
+    pub async fn pull(self, pull: PullCommand, cancel: impl Future<Output = ()>) -> PullOutcome {
+        let (worker, reply) = self.submit_cancelable(pull.into_command(), cancel).await;
+        (worker, PullCommand::result(reply))
     }
 
     /// Settles deliveries in this session.
-    pub async fn settle(&mut self, settle: Settle) -> Result<Vec<Settled>, CommandError> {
-        Settle::result(self.ask(settle.into_command()).await)
+    pub async fn settle(
+        &mut self,
+        settle: SettleCommand,
+    ) -> Result<Vec<SettleOutcome>, CommandError> {
+        SettleCommand::result(self.submit(settle.into_command()).await)
     }
 }
 
 /// Returns a message's body, reading it from disk if necessary.
-pub async fn load_body(body: Owed) -> io::Result<Bytes> {
-    match body.ready() {
+pub async fn load_body(body: PinnedBody) -> io::Result<Bytes> {
+    match body.in_memory() {
         Some(body) => Ok(body),
         None => blocking(move || body.read()).await,
     }

@@ -4,7 +4,7 @@ use prometheus_client::{
     metrics::histogram::{Histogram, exponential_buckets},
     registry::{Registry, Unit},
 };
-use trellis_queue::{Event, Fate};
+use trellis_queue::{BatchStatus, Event};
 
 /// What a node tells the operator of the way of its commands. Cloning shares the histograms.
 #[derive(Clone, Debug)]
@@ -41,18 +41,18 @@ impl NodeMetrics {
         );
     }
 
-    pub(crate) fn committed(&self, after: Duration) {
-        self.commit_seconds.observe(after.as_secs_f64());
+    pub(crate) fn observe_commit(&self, latency: Duration) {
+        self.commit_seconds.observe(latency.as_secs_f64());
     }
 
-    pub(crate) fn entry(&self, events: &[Event]) {
+    pub(crate) fn observe_entry(&self, events: &[Event]) {
         let commands: usize = events
             .iter()
             .map(|event| match event {
                 Event::Batch {
-                    fate: Fate::Applied(verdicts),
+                    status: BatchStatus::Applied(statuses),
                     ..
-                } => verdicts.len(),
+                } => statuses.len(),
                 _ => 0,
             })
             .sum();

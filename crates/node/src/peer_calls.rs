@@ -7,7 +7,7 @@ use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::Status;
 use trellis_consensus::Consensus;
 use trellis_rpc::{
-    Lane, MESSAGE_BYTES_MAX, PeerChannel, Peers,
+    ChannelKind, GRPC_MESSAGE_BYTES_MAX, PeerChannel, Peers,
     pb::{self, link_client::LinkClient},
 };
 use trellis_types::{NodeId, SessionId};
@@ -19,20 +19,21 @@ pub trait PeerCalls: Send + Sync + 'static {
     fn forward(
         &self,
         leader: NodeId,
-        up: mpsc::Receiver<pb::ForwardUp>,
-    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::ForwardDown, Status>>, Status>>;
+        upstream: mpsc::Receiver<pb::ForwardUpstream>,
+    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::ForwardDownstream, Status>>, Status>>;
 
     /// Asks `leader` from which index on state may be read.
     fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>>;
 
     /// Opens the stream that this node's clients share to the node of another group at `address`.
     #[allow(clippy::type_complexity)]
-    fn link(
+    fn open_link(
         &self,
         address: String,
-        up: mpsc::UnboundedReceiver<pb::LinkUps>,
-    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::LinkDowns, Status>>, Status>> {
-        let _ = up;
+        upstream: mpsc::UnboundedReceiver<pb::LinkRequestBatch>,
+    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::LinkEventBatch, Status>>, Status>>
+    {
+        let _ = upstream;
         Box::pin(async move {
             Err(Status::unimplemented(format!(
                 "cannot connect to {address}"
@@ -41,7 +42,7 @@ pub trait PeerCalls: Send + Sync + 'static {
     }
 
     /// Asks `node` for what its front end counts.
-    fn census(
+    fn fetch_counters(
         &self,
         node: NodeId,
         request: pb::CensusRequest,
@@ -59,7 +60,7 @@ pub struct GrpcPeers {
     peers: Peers,
     consensus: Consensus,
     /// To nodes of other groups, by address: all legs share one.
-    links: Mutex<HashMap<String, PeerChannel>>,
+    link_channels: Mutex<HashMap<String, PeerChannel>>,
 }
 
 impl GrpcPeers {
@@ -68,20 +69,20 @@ impl GrpcPeers {
         Self {
             peers,
             consensus,
-            links: Mutex::default(),
+            link_channels: Mutex::default(),
         }
     }
 
-    fn link_to(&self, address: &str) -> Result<PeerChannel, Status> {
-        let mut links = self.links.lock();
-        if let Some(known) = links.get(address) {
-            return Ok(known.clone());
+    fn link_channel(&self, address: &str) -> Result<PeerChannel, Status> {
+        let mut link_channels = self.link_channels.lock();
+        if let Some(cached) = link_channels.get(address) {
+            return Ok(cached.clone());
         }
-        let new = self
+        let channel = self
             .peers
-            .channel(NodeId::default(), address, Lane::Control)?;
-        links.insert(address.to_owned(), new.clone());
-        Ok(new)
+            .channel(NodeId::default(), address, ChannelKind::Control)?;
+        link_channels.insert(address.to_owned(), channel.clone());
+        Ok(channel)
     }
 
     fn address(&self, node: NodeId) -> Result<String, Status> {
@@ -98,51 +99,56 @@ impl PeerCalls for GrpcPeers {
     fn forward(
         &self,
         leader: NodeId,
-        up: mpsc::Receiver<pb::ForwardUp>,
-    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::ForwardDown, Status>>, Status>>
+        upstream: mpsc::Receiver<pb::ForwardUpstream>,
+    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::ForwardDownstream, Status>>, Status>>
     {
-        let client = self
-            .address(leader)
-            .and_then(|address| self.peers.peer(leader, &address, Lane::Forward));
+        let client = self.address(leader).and_then(|address| {
+            self.peers
+                .peer_client(leader, &address, ChannelKind::Forward)
+        });
         Box::pin(async move {
-            let down = client?.forward(ReceiverStream::new(up)).await?;
-            Ok(down.into_inner().boxed())
+            let downstream = client?.forward(ReceiverStream::new(upstream)).await?;
+            Ok(downstream.into_inner().boxed())
         })
     }
 
-    fn link(
+    fn open_link(
         &self,
         address: String,
-        up: mpsc::UnboundedReceiver<pb::LinkUps>,
-    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::LinkDowns, Status>>, Status>> {
-        let channel = self.link_to(&address);
+        upstream: mpsc::UnboundedReceiver<pb::LinkRequestBatch>,
+    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::LinkEventBatch, Status>>, Status>>
+    {
+        let channel = self.link_channel(&address);
         Box::pin(async move {
             let mut client = LinkClient::new(channel?)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX);
-            let down = client.sessions(UnboundedReceiverStream::new(up)).await?;
-            Ok(down.into_inner().boxed())
+                .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+            let downstream = client
+                .sessions(UnboundedReceiverStream::new(upstream))
+                .await?;
+            Ok(downstream.into_inner().boxed())
         })
     }
 
     fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>> {
-        let client = self
-            .address(leader)
-            .and_then(|address| self.peers.peer(leader, &address, Lane::Control));
+        let client = self.address(leader).and_then(|address| {
+            self.peers
+                .peer_client(leader, &address, ChannelKind::Control)
+        });
         Box::pin(async move {
             let reply = client?.read_index(pb::ReadIndexRequest {}).await?;
             Ok(reply.into_inner())
         })
     }
 
-    fn census(
+    fn fetch_counters(
         &self,
         node: NodeId,
         request: pb::CensusRequest,
     ) -> BoxFuture<'static, Result<pb::CensusReply, Status>> {
         let client = self
             .address(node)
-            .and_then(|address| self.peers.peer(node, &address, Lane::Control));
+            .and_then(|address| self.peers.peer_client(node, &address, ChannelKind::Control));
         Box::pin(async move { Ok(client?.census(request).await?.into_inner()) })
     }
 
@@ -150,13 +156,13 @@ impl PeerCalls for GrpcPeers {
         &self,
         session: SessionId,
     ) -> BoxFuture<'static, Result<pb::HasSessionReply, Status>> {
-        let node = session.origin.node;
+        let node = session.incarnation.node;
         let client = self
             .address(node)
-            .and_then(|address| self.peers.peer(node, &address, Lane::Control));
+            .and_then(|address| self.peers.peer_client(node, &address, ChannelKind::Control));
         Box::pin(async move {
             Ok(client?
-                .has_session(pb::Session::from(session))
+                .has_session(pb::SessionId::from(session))
                 .await?
                 .into_inner())
         })

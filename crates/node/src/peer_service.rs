@@ -6,18 +6,18 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member};
 use trellis_queue::FEATURE_LEVEL;
-use trellis_rpc::{Lane, Start, pb, pb::peer_server::Peer, sender};
-use trellis_types::{NodeId, Run};
+use trellis_rpc::{BootId, ChannelKind, pb, pb::peer_server::Peer, sender_node};
+use trellis_types::{Epoch, NodeId};
 
 use crate::membership::{
-    CHANGE_TIMEOUT, CoreView, Known, SharedState, changes, convert, copies, missing, shown,
-    succession, successor,
+    CHANGE_TIMEOUT, ClusterContext, DataPlaneControl, DurableProgress, admin, convert, duplicate,
+    fast_election, format_cluster_id, missing, replacement,
 };
 use crate::upkeep::reports;
 
 /// Methods that a node answers whoever asks and for whomever: they are how nodes get to know
 /// each other. Their handlers look at cluster and id themselves.
-pub(crate) const ANY_CLUSTER: &[&str] = &[
+pub(crate) const ANY_CLUSTER_METHODS: &[&str] = &[
     "/trellis.v1.Peer/Hello",
     "/trellis.v1.Peer/Bind",
     "/trellis.v1.Peer/Invite",
@@ -30,55 +30,62 @@ pub(crate) const ANY_CLUSTER: &[&str] = &[
 ];
 
 /// Methods of the own cluster that may come without knowing this node's id.
-pub(crate) const ANY_TARGET: &[&str] = &["/trellis.v1.Peer/Join", "/trellis.v1.Peer/Change"];
+pub(crate) const ANY_TARGET_METHODS: &[&str] =
+    &["/trellis.v1.Peer/Join", "/trellis.v1.Peer/Change"];
 
 /// The one `Peer` service of a node: membership answers here, the rest is the core's.
 pub(crate) struct PeerService {
-    state: Arc<SharedState>,
+    context: Arc<ClusterContext>,
 }
 
 impl PeerService {
-    pub(crate) fn new(state: Arc<SharedState>) -> Self {
-        Self { state }
+    pub(crate) fn new(context: Arc<ClusterContext>) -> Self {
+        Self { context }
     }
 
-    fn core(&self) -> Result<&dyn CoreView, Status> {
-        let core = self.state.core.get().map(|core| &**core);
-        core.ok_or_else(|| Status::unavailable("this node is still starting"))
+    fn data_plane(&self) -> Result<&dyn DataPlaneControl, Status> {
+        let data_plane = self
+            .context
+            .data_plane
+            .get()
+            .map(|data_plane| &**data_plane);
+        data_plane.ok_or_else(|| Status::unavailable("this node is still starting"))
     }
 
     /// What others must be told that the asker's disk holds at least.
-    fn known(&self, asker: NodeId) -> Known {
-        let mut known = self.state.table.known(asker);
-        if let Some(consensus) = self.state.consensus.get() {
-            let origin = consensus.with_machine(|machine| machine.origin(asker));
-            let run = origin.map_or(Run(0), |origin| origin.highest_run);
-            known.run = Run(known.run.0.max(run.0));
+    fn durable_progress(&self, caller: NodeId) -> DurableProgress {
+        let mut progress = self.context.member_table.durable_progress(caller);
+        if let Some(consensus) = self.context.consensus.get() {
+            let incarnation = consensus.with_machine(|machine| machine.incarnation(caller));
+            let epoch = incarnation.map_or(Epoch(0), |incarnation| incarnation.highest_epoch);
+            progress.epoch = Epoch(progress.epoch.0.max(epoch.0));
         }
-        known
+        progress
     }
 
     /// Whether the asker's id is out of the cluster for ever.
-    fn removed(&self, asker: NodeId, its_membership: Option<u64>) -> bool {
-        let Some(consensus) = self.state.consensus.get() else {
+    fn is_removed(&self, caller: NodeId, caller_membership_index: Option<u64>) -> bool {
+        let Some(consensus) = self.context.consensus.get() else {
             return false;
         };
-        if self.state.observed.is_retired(asker) {
+        if self.context.applied_info.is_retired(caller) {
             return true;
         }
         // It was a member once, and what a majority agreed on since does not name it.
-        let agreed = consensus.membership();
-        let committed = agreed
+        let membership = consensus.membership();
+        let is_committed = membership
             .position
             .as_ref()
             .is_some_and(|position| position.index <= consensus.committed());
-        let older = |its: u64| {
-            agreed
+        let is_older = |index: u64| {
+            membership
                 .position
                 .as_ref()
-                .is_some_and(|ours| its < ours.index)
+                .is_some_and(|current| index < current.index)
         };
-        committed && its_membership.is_some_and(older) && !agreed.members.contains_key(&asker)
+        is_committed
+            && caller_membership_index.is_some_and(is_older)
+            && !membership.members.contains_key(&caller)
     }
 }
 
@@ -88,70 +95,76 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::HelloRequest>,
     ) -> Result<Response<pb::HelloReply>, Status> {
-        let state = &self.state;
+        let context = &self.context;
         let request = request.into_inner();
-        let asker = NodeId(request.from);
-        let ours = state.cluster();
-        let theirs = request.cluster.as_deref().and_then(convert::cluster_id);
-        let same = theirs.is_none() || theirs == ours;
-        if same && asker == state.id() {
-            copies::meet(state, &request).await;
+        let caller = NodeId(request.from);
+        let ours = context.cluster();
+        let theirs = request
+            .cluster
+            .as_deref()
+            .and_then(convert::decode_cluster_id);
+        let is_same_cluster = theirs.is_none() || theirs == ours;
+        if is_same_cluster && caller == context.id() {
+            duplicate::on_hello_from_duplicate(context, &request).await;
         }
-        let succeeds = state.identity.succeeds();
-        if theirs.is_some() && theirs == succeeds {
-            successor::asked(state, &request);
+        let replaced_cluster = context.identity.replaced_cluster();
+        if theirs.is_some() && theirs == replaced_cluster {
+            replacement::on_hello_from_old_cluster(context, &request);
         } else if let (false, Some(theirs), Some(member)) =
-            (same, theirs, request.looks_for.clone())
+            (is_same_cluster, theirs, request.expected_member.clone())
         {
-            missing::asked_for(state, theirs, &member.into(), &request.address);
+            missing::on_hello_for_member(context, theirs, &member.into(), &request.address);
         }
-        if !same && ours.is_some() {
-            let (ours, theirs) = (shown(ours), shown(theirs));
-            warn!(ours, theirs, node = %asker, name = request.name, "handshake from a node of another cluster");
+        if !is_same_cluster && ours.is_some() {
+            let (ours, theirs) = (format_cluster_id(ours), format_cluster_id(theirs));
+            warn!(ours, theirs, node = %caller, name = request.name, "handshake from a node of another cluster");
         }
-        let mut known = if same {
-            self.known(asker)
+        let mut progress = if is_same_cluster {
+            self.durable_progress(caller)
         } else {
-            Known::default()
+            DurableProgress::default()
         };
-        let mut twin = None;
-        if theirs.is_some() && theirs == ours && asker != state.id() {
-            let start = Start(request.start);
-            twin = copies::twin(state, asker, start, &request.address).await;
-            if twin.is_some() && start == Start::UNKNOWN {
+        let mut duplicate = None;
+        if theirs.is_some() && theirs == ours && caller != context.id() {
+            let boot_id = BootId(request.boot_id);
+            duplicate = duplicate::find_duplicate(context, caller, boot_id, &request.address).await;
+            if duplicate.is_some() && boot_id == BootId::UNKNOWN {
                 // What an older version understands: that its folder is an old copy.
-                known.run.0 += 1;
+                progress.epoch.0 += 1;
             }
-            if twin.is_none()
-                && let Some(consensus) = state.consensus.get()
-                && consensus.moved(asker, &request.address)
+            if duplicate.is_none()
+                && let Some(consensus) = context.consensus.get()
+                && consensus.on_address_announced(caller, &request.address)
             {
                 let (name, address) = (request.name, request.address);
-                info!(node = %asker, name, address, "a member reported a new address");
+                info!(node = %caller, name, address, "a member reported a new address");
             }
         }
-        let last_log = state.consensus.get().and_then(Consensus::last_log);
+        let last_log = context.consensus.get().and_then(Consensus::last_log);
         Ok(Response::new(pb::HelloReply {
-            from: state.id().0,
-            name: state.name().to_owned(),
-            cluster: ours.map(convert::cluster_bytes),
-            formed: state.formed(),
-            leads: state.leads().is_some(),
-            leader: state.leader().map(|leader| leader.0),
-            membership: Some((&state.membership()).into()),
-            run: known.run.0,
-            term: known.term,
-            flushed: known.flushed,
-            removed: same && self.removed(asker, request.membership_index),
-            clock: state.core.get().map(|core| core.clock_report()),
-            version: state.version.clone(),
-            start: state.shared().starts().own().0,
-            serving_ms: u64::try_from(state.serving().as_millis()).unwrap_or(u64::MAX),
-            twin,
-            awaits: successor::awaited(state),
-            succeeds: succeeds.map(convert::cluster_bytes),
+            from: context.id().0,
+            name: context.name().to_owned(),
+            cluster: ours.map(convert::encode_cluster_id),
+            has_log: context.has_log(),
+            is_leader: context.leader_term().is_some(),
+            leader: context.active_leader().map(|leader| leader.0),
+            membership: Some((&context.membership()).into()),
+            caller_epoch: progress.epoch.0,
+            caller_term: progress.term,
+            caller_flushed: progress.flushed,
+            caller_removed: is_same_cluster && self.is_removed(caller, request.membership_index),
+            clock: context
+                .data_plane
+                .get()
+                .map(|data_plane| data_plane.clock_report()),
+            version: context.version.clone(),
+            boot_id: context.peer_identity().boot_ids().own().0,
+            serving_ms: u64::try_from(context.serving_time().as_millis()).unwrap_or(u64::MAX),
+            duplicate,
+            awaited_members: replacement::awaited_members(context),
+            replaced_cluster: replaced_cluster.map(convert::encode_cluster_id),
             last_log: last_log.map(Into::into),
-            draining: *state.draining.borrow(),
+            draining: *context.draining.borrow(),
         }))
     }
 
@@ -159,29 +172,29 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::BindRequest>,
     ) -> Result<Response<pb::BindReply>, Status> {
-        let state = &self.state;
-        let request = convert::bind_request(request.into_inner())
+        let context = &self.context;
+        let request = convert::decode_bind_request(request.into_inner())
             .ok_or_else(|| Status::invalid_argument("a cluster ID must have 16 bytes"))?;
-        let _one = state.binding.lock().await;
-        let allowed = state
-            .forming
-            .may_bind(state.formed(), state.cluster(), &request);
+        let _guard = context.bind_lock.lock().await;
+        let allowed = context
+            .bootstrap
+            .check_bind(context.has_log(), context.cluster(), &request);
         let refused = match allowed {
-            Ok(()) => state
+            Ok(()) => context
                 .bind(request.cluster)
                 .await
                 .err()
                 .map(|error| error.to_string()),
-            Err(refusal) => Some(refusal.to_string()),
+            Err(cause) => Some(cause.to_string()),
         };
         if let Some(refused) = &refused {
             warn!(from = request.from, cluster = %request.cluster, refused, "refused to bind to a cluster");
         }
-        let (node, name) = (state.id().0, state.name().to_owned());
+        let (node, name) = (context.id().0, context.name().to_owned());
         Ok(Response::new(pb::BindReply {
             node,
             name,
-            refused,
+            error: refused,
             level: FEATURE_LEVEL,
         }))
     }
@@ -190,33 +203,33 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::InviteRequest>,
     ) -> Result<Response<pb::InviteReply>, Status> {
-        let state = &self.state;
+        let context = &self.context;
         let request = request.into_inner();
-        let asked = convert::cluster_id(&request.cluster)
+        let invited_to = convert::decode_cluster_id(&request.cluster)
             .ok_or_else(|| Status::invalid_argument("a cluster ID must have 16 bytes"))?;
-        let name = state.name().to_owned();
-        let refused = match state.cluster() {
-            Some(own) if state.formed() && own == asked => {
+        let name = context.name().to_owned();
+        let error = match context.cluster() {
+            Some(current) if context.has_log() && current == invited_to => {
                 Some(format!("{name} is already a member of this cluster"))
             }
-            Some(own) if state.formed() => Some(format!(
-                "{name} is a member of cluster {own}; to move it, start it with an empty data directory and `join`"
+            Some(current) if context.has_log() => Some(format!(
+                "{name} is a member of cluster {current}; to move it, start it with an empty data directory and `join`"
             )),
-            Some(own) if own != asked => Some(format!(
-                "{name} is bound to cluster {own}; if that cluster was never formed, run `trellis member unbind` on \
+            Some(current) if current != invited_to => Some(format!(
+                "{name} is bound to cluster {current}; if that cluster was never formed, run `trellis member unbind` on \
                  {name}"
             )),
             _ => {
                 // At most as many as one message holds, and only the newest invitation counts.
-                *state.invited.lock() = request.via;
-                state.bell.notify_one();
+                *context.invited_via.lock() = request.via;
+                context.bound_or_invited.notify_one();
                 None
             }
         };
         Ok(Response::new(pb::InviteReply {
-            node: state.id().0,
+            node: context.id().0,
             name,
-            refused,
+            error,
         }))
     }
 
@@ -228,21 +241,23 @@ impl Peer for PeerService {
         let member = request.member.clone().map(Member::from);
         let member =
             member.ok_or_else(|| Status::invalid_argument("the join request has no member"))?;
-        let state = &self.state;
-        if state.leads().is_some() {
-            let outcome = changes::take_in(state, member, request.level).await;
-            return Ok(Response::new(changes::reply(outcome)));
+        let context = &self.context;
+        if context.leader_term().is_some() {
+            let outcome = admin::add_learner(context, member, request.level).await;
+            return Ok(Response::new(admin::change_reply(outcome)));
         }
-        let Some((leader, address)) = changes::leader_address(state, request.hops) else {
-            return Ok(Response::new(changes::no_leader(state)));
+        let Some((leader, address)) = admin::forward_target(context, request.hops_left) else {
+            return Ok(Response::new(admin::no_leader_reply(context)));
         };
-        let passed_on = pb::JoinRequest {
-            hops: request.hops - 1,
+        let forwarded = pb::JoinRequest {
+            hops_left: request.hops_left - 1,
             ..request
         };
-        let mut peer = state.peers.peer(leader, &address, Lane::Control)?;
-        match timeout(CHANGE_TIMEOUT, peer.join(passed_on)).await {
-            Ok(answer) => answer,
+        let mut peer = context
+            .peers
+            .peer_client(leader, &address, ChannelKind::Control)?;
+        match timeout(CHANGE_TIMEOUT, peer.join(forwarded)).await {
+            Ok(reply) => reply,
             Err(_) => Err(Status::deadline_exceeded("the leader does not respond")),
         }
     }
@@ -251,7 +266,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::ChangeRequest>,
     ) -> Result<Response<pb::ChangeReply>, Status> {
-        changes::change(&self.state, request.into_inner())
+        admin::execute_or_forward(&self.context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -270,21 +285,21 @@ impl Peer for PeerService {
         request: Request<pb::GoneRequest>,
     ) -> Result<Response<pb::GoneReply>, Status> {
         let pb::GoneRequest { leader, term } = request.into_inner();
-        let reply = succession::give_opinion(&self.state, NodeId(leader), term).await;
+        let reply = fast_election::answer_poll(&self.context, NodeId(leader), term).await;
         Ok(Response::new(reply))
     }
 
-    type ForwardStream = BoxStream<'static, Result<pb::ForwardDown, Status>>;
+    type ForwardStream = BoxStream<'static, Result<pb::ForwardDownstream, Status>>;
 
     async fn forward(
         &self,
-        request: Request<Streaming<pb::ForwardUp>>,
+        request: Request<Streaming<pb::ForwardUpstream>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         // Batches are taken of the origins of who sends them only.
-        let from = sender(request.metadata()).ok_or_else(|| {
+        let from = sender_node(request.metadata()).ok_or_else(|| {
             Status::unauthenticated("the batch stream does not identify its sender")
         })?;
-        self.core()?
+        self.data_plane()?
             .forward(from, request.into_inner())
             .map(Response::new)
     }
@@ -293,25 +308,25 @@ impl Peer for PeerService {
         &self,
         _: Request<pb::ReadIndexRequest>,
     ) -> Result<Response<pb::ReadIndexReply>, Status> {
-        self.core()?.read_index().await.map(Response::new)
+        self.data_plane()?.read_index().await.map(Response::new)
     }
 
     async fn census(
         &self,
         request: Request<pb::CensusRequest>,
     ) -> Result<Response<pb::CensusReply>, Status> {
-        self.core()?
-            .census(request.into_inner())
+        self.data_plane()?
+            .local_counters(request.into_inner())
             .await
             .map(Response::new)
     }
 
     async fn has_session(
         &self,
-        request: Request<pb::Session>,
+        request: Request<pb::SessionId>,
     ) -> Result<Response<pb::HasSessionReply>, Status> {
         Ok(Response::new(
-            self.core()?.has_session(request.into_inner()),
+            self.data_plane()?.has_session(request.into_inner()),
         ))
     }
 
@@ -323,6 +338,6 @@ impl Peer for PeerService {
             .into_inner()
             .report
             .ok_or_else(|| Status::invalid_argument("the report is empty"))?;
-        reports::answer(&self.state, report).map(Response::new)
+        reports::on_report(&self.context, report).map(Response::new)
     }
 }

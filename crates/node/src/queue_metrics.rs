@@ -32,8 +32,8 @@ impl Histogram {
     }
 
     fn add(&mut self, other: &Self) {
-        for (count, more) in self.buckets.iter_mut().zip(other.buckets) {
-            *count += more;
+        for (count, other_count) in self.buckets.iter_mut().zip(other.buckets) {
+            *count += other_count;
         }
         self.sum_ms = self.sum_ms.saturating_add(other.sum_ms);
         self.max_ms = self.max_ms.max(other.max_ms);
@@ -92,7 +92,7 @@ pub struct QueueMetrics {
     /// The events of all queues, including deleted ones.
     pub totals: Totals,
     /// See [`Outcome::excused`](trellis_queue::Outcome::excused).
-    pub excused: u64,
+    pub excused_deliveries: u64,
     /// The times of all queues.
     pub times: Times,
     queues: BTreeMap<TubeId, Box<QueueTimes>>,
@@ -175,7 +175,10 @@ mod tests {
         let (tube, kind) = (TubeId(2), TimingKind::Run);
         metrics.observe(&[Timing { tube, kind, ms: 7 }], &Machine::new());
         let recent = |periods| metrics.recent(tube, Timestamp(periods * PERIOD_MS)).run;
-        assert_eq!([0, 1, 2, 9].map(|it| recent(it).count()), [1, 1, 0, 0]);
+        assert_eq!(
+            [0, 1, 2, 9].map(|periods_later| recent(periods_later).count()),
+            [1, 1, 0, 0]
+        );
         assert_eq!(metrics.total(tube).run.count(), 1);
     }
 }

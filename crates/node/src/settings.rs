@@ -16,7 +16,7 @@ pub struct NodeSettings {
     /// How long a command waits for a leader before its client is told (design 9).
     pub commit_timeout: Duration,
     /// How reads are served (design 8).
-    pub reads: Reads,
+    pub reads: ReadConsistency,
     /// The longest job body, for `stats`; the doors enforce it.
     pub body_bytes_max: u32,
     /// Client connections of this node.
@@ -26,7 +26,7 @@ pub struct NodeSettings {
     /// The largest step of cluster time at a cold start of the whole cluster (design 4).
     pub max_downtime: Duration,
     /// How long `stats` waits for the other nodes' counters.
-    pub census_timeout: Duration,
+    pub stats_timeout: Duration,
     /// The longest election time-out: a leader that no majority has acknowledged for longer has
     /// lost its quorum lease.
     pub election_timeout_max: Duration,
@@ -44,7 +44,7 @@ pub enum KeepReservations {
 
 /// How reads are served.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Reads {
+pub enum ReadConsistency {
     /// Never older than anything that had finished before the read began, on any node.
     #[default]
     Linearizable,
@@ -58,12 +58,12 @@ impl Default for NodeSettings {
             node_lease: Duration::from_secs(10),
             keep_reservations: KeepReservations::Lease,
             commit_timeout: Duration::from_secs(5),
-            reads: Reads::Linearizable,
+            reads: ReadConsistency::Linearizable,
             body_bytes_max: limits::BODY_BYTES_DEFAULT,
             connections_max: limits::CONNECTIONS_MAX_DEFAULT,
             pending_bytes_max: limits::NODE_PENDING_BYTES_MAX,
             max_downtime: Duration::from_secs(30 * 24 * 3600),
-            census_timeout: Duration::from_secs(1),
+            stats_timeout: Duration::from_secs(1),
             election_timeout_max: Duration::from_millis(900),
         }
     }
@@ -79,8 +79,8 @@ impl NodeSettings {
     /// a node whose clients are told `INTERNAL_ERROR` is not ready any more. 5 s, or
     /// `commit_timeout` where that is less, but no less than two elections take (design 9).
     pub fn ready_within(&self) -> Duration {
-        let most = self.commit_timeout.min(READY_WITHIN_MAX);
-        most.max(self.election_timeout_max * 2)
+        let limit = self.commit_timeout.min(READY_WITHIN_MAX);
+        limit.max(self.election_timeout_max * 2)
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readiness_lasts_no_longer_than_a_command_waits_and_no_shorter_than_two_elections() {
+    fn ready_within_lies_between_two_election_timeouts_and_five_seconds() {
         let ready = |commit_ms, election_ms| {
             let settings = NodeSettings {
                 commit_timeout: Duration::from_millis(commit_ms),

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 /// The entries that a buffer always keeps, so that a connection without a pipeline never reallocates.
-const KEPT: usize = 8;
+const CAPACITY_MIN: usize = 8;
 
 /// A buffer that can return unused capacity.
 pub(crate) trait SpareCapacity {
@@ -12,13 +12,13 @@ pub(crate) trait SpareCapacity {
     fn release_spare(&mut self);
 }
 
-fn reduced(len: usize, capacity: usize) -> Option<usize> {
-    (capacity > KEPT.max(4 * len)).then(|| KEPT.max(2 * len))
+fn reduced_capacity(len: usize, capacity: usize) -> Option<usize> {
+    (capacity > CAPACITY_MIN.max(4 * len)).then(|| CAPACITY_MIN.max(2 * len))
 }
 
 impl<T> SpareCapacity for Vec<T> {
     fn release_spare(&mut self) {
-        if let Some(capacity) = reduced(self.len(), self.capacity()) {
+        if let Some(capacity) = reduced_capacity(self.len(), self.capacity()) {
             self.shrink_to(capacity);
         }
     }
@@ -26,7 +26,7 @@ impl<T> SpareCapacity for Vec<T> {
 
 impl<T> SpareCapacity for VecDeque<T> {
     fn release_spare(&mut self) {
-        if let Some(capacity) = reduced(self.len(), self.capacity()) {
+        if let Some(capacity) = reduced_capacity(self.len(), self.capacity()) {
             self.shrink_to(capacity);
         }
     }
@@ -43,7 +43,7 @@ mod tests {
             let before = buffer.capacity();
             buffer.release_spare();
             reallocations += usize::from(buffer.capacity() != before);
-            assert!(buffer.capacity() <= KEPT.max(4 * buffer.len()));
+            assert!(buffer.capacity() <= CAPACITY_MIN.max(4 * buffer.len()));
         }
         assert!(reallocations <= 7, "{reallocations}");
     }

@@ -8,36 +8,36 @@ use std::collections::BTreeMap;
 
 use trellis_rpc::pb;
 use trellis_types::NodeId;
-use trellis_wire::beanstalk::Counted;
+use trellis_wire::beanstalk::StatsCounter;
 
 use crate::Counters;
 
 /// The commands by [`Counted::index`], followed by the accepted connections.
-type Row = [u64; Counted::ALL.len() + 1];
+type Row = [u64; StatsCounter::ALL.len() + 1];
 
 #[derive(Debug, Default)]
-pub(crate) struct Totals {
+pub(crate) struct TotalsTable {
     /// The highest totals of each node, including this one and former members.
     rows: BTreeMap<NodeId, Row>,
     /// The counters of this process that are already included in `rows`.
     included: Row,
 }
 
-fn row_of(commands: &[u64], connections: u64) -> Row {
-    let mut row = [0; Counted::ALL.len() + 1];
+fn to_row(commands: &[u64], connections: u64) -> Row {
+    let mut row = [0; StatsCounter::ALL.len() + 1];
     for (total, count) in row.iter_mut().zip(commands) {
         *total = *count;
     }
-    row[Counted::ALL.len()] = connections;
+    row[StatsCounter::ALL.len()] = connections;
     row
 }
 
-impl Totals {
+impl TotalsTable {
     /// Adds what this process has counted since the last call.
-    pub(crate) fn update(&mut self, me: NodeId, counters: &Counters) {
-        let current = row_of(&counters.commands, counters.connections_total);
-        let own = self.rows.entry(me).or_default();
-        for ((total, included), current) in own.iter_mut().zip(&mut self.included).zip(current) {
+    pub(crate) fn update(&mut self, node_id: NodeId, counters: &Counters) {
+        let current = to_row(&counters.commands, counters.connections_total);
+        let row = self.rows.entry(node_id).or_default();
+        for ((total, included), current) in row.iter_mut().zip(&mut self.included).zip(current) {
             *total = total.saturating_add(current.saturating_sub(*included));
             *included = current.max(*included);
         }
@@ -46,10 +46,10 @@ impl Totals {
     /// Raises the totals to those that another node has reported.
     pub(crate) fn merge(&mut self, reported: &[pb::NodeTotals]) {
         for report in reported {
-            let known = self.rows.entry(NodeId(report.node)).or_default();
-            for (total, other) in known
+            let row = self.rows.entry(NodeId(report.node)).or_default();
+            for (total, other) in row
                 .iter_mut()
-                .zip(row_of(&report.commands, report.connections))
+                .zip(to_row(&report.commands, report.connections))
             {
                 *total = other.max(*total);
             }
@@ -74,7 +74,7 @@ impl Totals {
                 .fold(0, |sum: u64, row| sum.saturating_add(row[index]))
         };
         counters.commands = std::array::from_fn(sum);
-        counters.connections_total = sum(Counted::ALL.len());
+        counters.connections_total = sum(StatsCounter::ALL.len());
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
         }
     }
 
-    fn sum(totals: &Totals) -> u64 {
+    fn sum(totals: &TotalsTable) -> u64 {
         let mut counters = Counters::default();
         totals.sum_into(&mut counters);
         counters.connections_total
@@ -97,19 +97,19 @@ mod tests {
 
     #[test]
     fn a_restarted_node_continues_from_what_the_others_remember() {
-        let (mut survivor, mut before) = (Totals::default(), Totals::default());
+        let (mut survivor, mut old_process) = (TotalsTable::default(), TotalsTable::default());
         survivor.update(NodeId(1), &connections(10));
-        before.update(NodeId(2), &connections(100));
-        survivor.merge(&before.report());
+        old_process.update(NodeId(2), &connections(100));
+        survivor.merge(&old_process.report());
         assert_eq!(sum(&survivor), 110);
 
-        let mut after = Totals::default();
-        survivor.merge(&after.report());
+        let mut new_process = TotalsTable::default();
+        survivor.merge(&new_process.report());
         assert_eq!(sum(&survivor), 110);
-        after.merge(&survivor.report());
-        after.update(NodeId(2), &connections(3));
-        after.update(NodeId(2), &connections(5));
-        survivor.merge(&after.report());
-        assert_eq!((sum(&survivor), sum(&after)), (115, 115));
+        new_process.merge(&survivor.report());
+        new_process.update(NodeId(2), &connections(3));
+        new_process.update(NodeId(2), &connections(5));
+        survivor.merge(&new_process.report());
+        assert_eq!((sum(&survivor), sum(&new_process)), (115, 115));
     }
 }

@@ -5,7 +5,7 @@ mod cluster;
 
 use std::time::Duration;
 
-use cluster::{Client, Cluster, POLL, RESERVE, delete, eventually, put_for};
+use cluster::{Client, Cluster, POLL, RESERVE, delete, eventually, put_with};
 use tokio::time::{Instant, sleep};
 use trellis_types::NodeId;
 
@@ -15,128 +15,135 @@ const IDLE: Duration = match cfg!(debug_assertions) {
     false => Duration::from_secs(3_600),
 };
 /// What becomes due comes so long after its moment at the latest. On tokio's clock only waiting takes time.
-const LATE: Duration = Duration::from_millis(200);
+const LATENESS_MAX: Duration = Duration::from_millis(200);
 
 /// A cluster that was idle for an hour, on tokio's clock: a job is held and one is delayed, both for half a
 /// minute longer than that.
-struct Idle {
+struct IdleCluster {
     cluster: Cluster,
     /// At the leader: holds job 1.
-    ann: Client,
+    holder: Client,
     leader: u64,
     /// Neither the leader nor Ann's node.
-    other: u64,
+    follower: u64,
     /// Not before these moments, on the test's own clock, the jobs may come back.
-    held_until: Instant,
-    delayed_until: Instant,
+    ttr_ends_at: Instant,
+    delay_ends_at: Instant,
 }
 
-const HELD: Duration = IDLE.saturating_add(Duration::from_secs(25));
-const DELAYED: Duration = IDLE.saturating_add(Duration::from_secs(30));
+const TTR: Duration = IDLE.saturating_add(Duration::from_secs(25));
+const DELAY: Duration = IDLE.saturating_add(Duration::from_secs(30));
 
-async fn idle_for_an_hour() -> Idle {
-    let cluster = Cluster::of(3).await;
+async fn idle_for_an_hour() -> IdleCluster {
+    let cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
-    let other = cluster.follower().await;
-    let ann = cluster.client(leader);
+    let follower = cluster.follower().await;
+    let holder = cluster.client(leader);
     let seconds = |time: Duration| time.as_secs() as u32;
     assert_eq!(
-        ann.asks(put_for("held", 0, seconds(HELD))).await,
+        holder.call(put_with("held", 0, seconds(TTR))).await,
         "inserted 1"
     );
-    let held_until = Instant::now() + HELD;
-    assert_eq!(ann.asks(RESERVE).await, "reserved 1 held");
-    let delayed_until = Instant::now() + DELAYED;
-    let delayed = put_for("delayed", seconds(DELAYED), 60);
-    assert_eq!(ann.asks(delayed).await, "inserted 2");
+    let ttr_ends_at = Instant::now() + TTR;
+    assert_eq!(holder.call(RESERVE).await, "reserved 1 held");
+    let delay_ends_at = Instant::now() + DELAY;
+    let delayed = put_with("delayed", seconds(DELAY), 60);
+    assert_eq!(holder.call(delayed).await, "inserted 2");
 
     let before = cluster.node(leader).consensus.last_log();
     sleep(IDLE).await;
     let after = cluster.node(leader).consensus.last_log();
     assert_eq!(after, before, "an idle cluster writes nothing");
-    Idle {
+    IdleCluster {
         cluster,
-        ann,
+        holder,
         leader,
-        other,
-        held_until,
-        delayed_until,
+        follower,
+        ttr_ends_at,
+        delay_ends_at,
     }
 }
 
-impl Idle {
-    async fn hand_over_to(&self, next: u64) {
-        let until = Instant::now() + cluster::PATIENCE;
-        let mut said = String::new();
+impl IdleCluster {
+    async fn transfer_leadership_to(&self, target: u64) {
+        let deadline = Instant::now() + cluster::WAIT_TIMEOUT;
+        let mut last_result = String::new();
         loop {
             let leader = self.cluster.leader().await;
-            if leader == next {
+            if leader == target {
                 return;
             }
-            assert!(Instant::now() < until, "{said}: {:?}", self.cluster.roles());
+            assert!(
+                Instant::now() < deadline,
+                "{last_result}: {:?}",
+                self.cluster.roles()
+            );
             // Refused while the other is behind; and whoever is asked may lead no more.
-            let transfer = &self.cluster.node(leader).consensus;
-            said = format!("{:?}", transfer.transfer_leader(NodeId(next)).await);
+            let consensus = &self.cluster.node(leader).consensus;
+            last_result = format!("{:?}", consensus.transfer_leader(NodeId(target)).await);
             sleep(Duration::from_secs(1)).await;
         }
     }
 
     /// Both jobs come back at their moments.
-    async fn nothing_early_and_nothing_stretched(self) {
+    async fn assert_timers_fire_on_time(self) {
         let Self {
             mut cluster,
-            ann,
-            held_until,
-            delayed_until,
+            holder,
+            ttr_ends_at,
+            delay_ends_at,
             ..
         } = self;
-        assert!(Instant::now() < held_until, "too late to tell anything");
-        let third = cluster.follower().await;
-        let bob = cluster.client(third);
-        assert_eq!(bob.asks(POLL).await, "TimedOut", "not early");
-        for (until, found) in [
-            (held_until, "reserved 1 held"),
-            (delayed_until, "reserved 2 delayed"),
+        assert!(
+            Instant::now() < ttr_ends_at,
+            "the TTR ended before the check could start"
+        );
+        let node = cluster.follower().await;
+        let worker = cluster.client(node);
+        assert_eq!(worker.call(POLL).await, "TimedOut", "not early");
+        for (due_at, expected) in [
+            (ttr_ends_at, "reserved 1 held"),
+            (delay_ends_at, "reserved 2 delayed"),
         ] {
-            assert_eq!(bob.asks(RESERVE).await, found);
+            assert_eq!(worker.call(RESERVE).await, expected);
             let now = Instant::now();
             // Cluster time counts whole milliseconds, and each handing over may round one away.
-            let early = until.saturating_duration_since(now);
+            let early = due_at.saturating_duration_since(now);
             assert!(
                 early < Duration::from_millis(50),
-                "{found}: {early:?} early"
+                "{expected}: {early:?} early"
             );
-            let late = now.saturating_duration_since(until);
-            assert!(late < LATE, "{found}: {late:?} late");
-            let id = found.split(' ').nth(1).and_then(|id| id.parse().ok());
-            assert_eq!(bob.asks(delete(id.expect("an id"))).await, "Deleted");
+            let late = now.saturating_duration_since(due_at);
+            assert!(late < LATENESS_MAX, "{expected}: {late:?} late");
+            let id = expected.split(' ').nth(1).and_then(|id| id.parse().ok());
+            assert_eq!(worker.call(delete(id.expect("an id"))).await, "Deleted");
         }
-        drop(ann);
-        cluster.agree().await;
-        cluster.end().await;
+        drop(holder);
+        cluster.wait_for_convergence().await;
+        cluster.shutdown().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_restarted_after_an_idle_hour_leads_without_stretching_anything() {
+async fn timers_stay_on_time_when_a_restarted_node_leads_after_an_idle_hour() {
     let mut idle = idle_for_an_hour().await;
-    let restarted = idle.other;
+    let restarted = idle.follower;
     let dead = idle.cluster.kill(restarted).await;
-    idle.cluster.revive(restarted, dead).await;
-    idle.cluster.opens(restarted).await;
-    idle.hand_over_to(restarted).await;
-    idle.nothing_early_and_nothing_stretched().await;
+    idle.cluster.restart(restarted, dead).await;
+    idle.cluster.wait_until_serving(restarted).await;
+    idle.transfer_leadership_to(restarted).await;
+    idle.assert_timers_fire_on_time().await;
 }
 
 /// The hardest case: the new leader has heard no ping since it started, and the log's last word is an hour old.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_has_heard_no_ping_takes_the_clock_of_those_who_elected_it() {
+async fn a_leader_that_has_received_no_ping_uses_the_estimates_of_its_voters() {
     let mut idle = idle_for_an_hour().await;
-    let restarted = idle.other;
+    let restarted = idle.follower;
     let dead = idle.cluster.kill(restarted).await;
-    idle.cluster.wires.isolate(NodeId(restarted));
+    idle.cluster.peers.isolate(NodeId(restarted));
     let last = idle.cluster.node(idle.leader).consensus.last_log();
-    idle.cluster.revive(restarted, dead).await;
+    idle.cluster.restart(restarted, dead).await;
     eventually("restarted node with the whole log", || {
         let reached = idle.cluster.node(restarted).consensus.last_log();
         let end = idle.cluster.node(idle.leader).consensus.last_log();
@@ -148,16 +155,16 @@ async fn a_leader_that_has_heard_no_ping_takes_the_clock_of_those_who_elected_it
     })
     .await;
     // A slow disk between the votes, with the clocks in them, and an election makes it no later.
-    let slow = |time| {
+    let delay_syncs = |time| {
         idle.cluster
             .nodes
             .values()
             .for_each(|node| node.log.delay_syncs(time))
     };
-    slow(Duration::from_millis(250));
-    idle.hand_over_to(restarted).await;
-    slow(Duration::ZERO);
-    idle.cluster.mend();
-    idle.cluster.opens(restarted).await;
-    idle.nothing_early_and_nothing_stretched().await;
+    delay_syncs(Duration::from_millis(250));
+    idle.transfer_leadership_to(restarted).await;
+    delay_syncs(Duration::ZERO);
+    idle.cluster.heal();
+    idle.cluster.wait_until_serving(restarted).await;
+    idle.assert_timers_fire_on_time().await;
 }

@@ -8,9 +8,9 @@ use cluster::{Cluster, SHORT_LEASE};
 use trellis_node::membership::Identity as _;
 
 #[test]
-fn a_newcomer_that_heard_nobody_for_a_moment_is_taken_in_all_the_same() {
+fn a_bound_node_that_found_no_cluster_at_first_still_joins() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.lease = SHORT_LEASE;
     cluster.start_all();
     cluster.wait_ready(&all);
@@ -18,15 +18,11 @@ fn a_newcomer_that_heard_nobody_for_a_moment_is_taken_in_all_the_same() {
 
     // Its empty disk is bound to the cluster, as by a request to join that was refused for now; and
     // then nobody answers, as if the cluster were still to be formed.
-    let cluster_id = cluster
-        .folder("n1")
-        .identity
-        .cluster()
-        .expect("it is bound");
+    let cluster_id = cluster.dir("n1").identity.cluster().expect("n1 is bound");
     cluster.kill_all();
     cluster.wipe("n3");
-    let bound = cluster.folder("n3").identity.bind(cluster_id);
-    bound.expect("it was bound to nothing");
+    let bound = cluster.dir("n3").identity.bind(cluster_id);
+    bound.expect("n3 is not bound yet");
     cluster.start("n3");
     cluster.wait("n3 to wait for a cluster that is being formed", |cluster| {
         (cluster.status("n3").stage == "hello").then_some(())

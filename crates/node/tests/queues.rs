@@ -5,24 +5,24 @@ mod cluster;
 
 use bytes::Bytes;
 use cluster::{Cluster, RESERVE, eventually, tube};
-use trellis_node::{Answer, Core, Delivered, Unanswered};
+use trellis_node::{DataPlane, DeliveredMessage, SessionReply, SubmitError};
 use trellis_queue::{
     Command, LeaderCommand, Setting,
     managed::{
-        End, Message, Order, Policy, Pull, Request, Send, Sent, SetQueue, Settle, Settled,
-        Settling, Told,
+        Disposition, IdempotencyKey, ManagedReply, Message, Policy, PullCommand, QueuePosition,
+        SendCommand, SendOutcome, SetQueue, SettleCommand, SettleOutcome, Settlement,
     },
 };
 use trellis_types::{Priority, Seconds};
 use trellis_wire::beanstalk;
 
 /// With a queue `mail` that forgives one failure, at once.
-async fn with_a_queue() -> Cluster {
-    let cluster = Cluster::of(3).await;
+async fn cluster_with_queue() -> Cluster {
+    let cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let level = LeaderCommand::Set(Setting::FeatureLevel(2));
-    let raised = cluster.node(leader).core.propose(vec![level]).await;
-    raised.expect("it leads");
+    let raised = cluster.node(leader).data_plane.propose(vec![level]).await;
+    raised.expect("the node is the leader");
     let policy = Policy {
         max_retries: Some(1),
         retry_delay: Seconds(0),
@@ -33,11 +33,18 @@ async fn with_a_queue() -> Cluster {
         version: None,
         policy,
         salt: 1,
-        notes: Bytes::new(),
+        annotations: Bytes::new(),
     };
     let set = Command::SetQueue(Box::new(set));
-    let told = cluster.node(1).core.ask(set).await.expect("a majority");
-    assert!(matches!(told, Answer::Told(told) if matches!(*told, Told::Set { .. })));
+    let reply = cluster
+        .node(1)
+        .data_plane
+        .submit(set)
+        .await
+        .expect("a majority");
+    assert!(
+        matches!(reply, SessionReply::Managed(reply) if matches!(*reply, ManagedReply::QueueSet { .. }))
+    );
     cluster
 }
 
@@ -46,69 +53,79 @@ fn send(body: &'static str) -> Command {
         body: Bytes::from_static(body.as_bytes()),
         priority: Priority(0),
         delay_ms: 0,
-        order: Order::Own,
+        position: QueuePosition::Default,
         key: None,
         labels: Vec::new(),
         dedup: None,
         imported: None,
         trailer_bytes: 0,
-        in_turn: false,
+        keeps_key_order: false,
         ttr: None,
     };
-    Command::Send(Box::new(Send {
+    Command::Send(Box::new(SendCommand {
         tube: tube("mail"),
-        request: None,
+        idempotency_key: None,
         messages: vec![message],
     }))
 }
 
-fn pull(wait: u32, request: Option<u64>) -> Command {
-    Command::Pull(Box::new(Pull {
+fn pull(wait: u32, key: Option<u64>) -> Command {
+    Command::Pull(Box::new(PullCommand {
         tube: tube("mail"),
-        max: 10,
+        messages_max: 10,
         bytes_max: 1_000,
         timeout: None,
         wait: Some(Seconds(wait)),
         lease: true,
-        request: request.map(|name| Request {
+        idempotency_key: key.map(|name| IdempotencyKey {
             hash: [name, name],
-            scoped: None,
+            scoped_hash: None,
             fingerprint: 0,
         }),
-        only: None,
-        runs: false,
+        only_message: None,
+        consecutive: false,
         worker: None,
     }))
 }
 
-async fn sends(core: &Core, body: &'static str) {
-    let Ok(Answer::Told(told)) = core.ask(send(body)).await else {
+async fn send_message(data_plane: &DataPlane, body: &'static str) {
+    let Ok(SessionReply::Managed(reply)) = data_plane.submit(send(body)).await else {
         panic!("not sent")
     };
-    assert!(matches!(&*told, Told::Sent(sent) if matches!(sent[..], [Sent::New(_)])));
+    assert!(
+        matches!(&*reply, ManagedReply::Sent(sent) if matches!(sent[..], [SendOutcome::New(_)]))
+    );
 }
 
-async fn pulls(core: &Core, wait: u32, request: Option<u64>) -> Vec<Delivered> {
-    match core.ask(pull(wait, request)).await {
-        Ok(Answer::Pulled(pulled)) => pulled,
+async fn pull_messages(
+    data_plane: &DataPlane,
+    wait: u32,
+    key: Option<u64>,
+) -> Vec<DeliveredMessage> {
+    match data_plane.submit(pull(wait, key)).await {
+        Ok(SessionReply::Pulled(pulled)) => pulled,
         other => panic!("not pulled: {other:?}"),
     }
 }
 
-async fn settles(core: &Core, delivered: &Delivered, end: End) -> Settled {
-    let item = Settling {
+async fn settle_message(
+    data_plane: &DataPlane,
+    delivered: &DeliveredMessage,
+    disposition: Disposition,
+) -> SettleOutcome {
+    let item = Settlement {
         response: None,
         job: delivered.message.job,
         attempt: delivered.message.attempt,
-        end,
+        disposition,
     };
-    let settle = Settle {
+    let settle = SettleCommand {
         tube: tube("mail"),
         items: vec![item],
     };
-    match core.ask(Command::Settle(Box::new(settle))).await {
-        Ok(Answer::Told(told)) => match *told {
-            Told::Settled(settled) => settled[0],
+    match data_plane.submit(Command::Settle(Box::new(settle))).await {
+        Ok(SessionReply::Managed(reply)) => match *reply {
+            ManagedReply::Settled(settled) => settled[0],
             other => panic!("{other:?}"),
         },
         other => panic!("{other:?}"),
@@ -117,92 +134,112 @@ async fn settles(core: &Core, delivered: &Delivered, end: End) -> Settled {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_is_sent_pulled_and_settled_on_three_different_nodes() {
-    let mut cluster = with_a_queue().await;
-    let core = |id: u64| cluster.node(id).core.clone();
-    let (first, second, third) = (core(1), core(2), core(3));
-    let waits = tokio::spawn(async move { pulls(&second, 20, None).await });
-    eventually("wait", || match cluster.look(1, |m| m.server().waiting) {
-        1 => Ok(()),
-        count => Err(format!("{count} wait")),
-    })
-    .await;
-    sends(&first, "hello").await;
-    let pulled = waits.await.expect("it ends");
-    assert_eq!(pulled[0].body.read().expect("it is there"), "hello");
-    assert_eq!(settles(&third, &pulled[0], End::Done).await, Settled::Done);
-    assert!(pulls(&first, 0, None).await.is_empty());
-    cluster.agree().await;
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_outlives_the_node_it_was_given_on_and_a_repeated_pull_finds_it() {
-    let mut cluster = with_a_queue().await;
-    let dies = cluster.leader().await;
-    let stays = cluster.follower().await;
-    sends(&cluster.node(dies).core, "hello").await;
-    let first = pulls(&cluster.node(dies).core, 0, Some(7)).await;
-    cluster.kill(dies).await;
-    cluster.leader_other_than(dies).await;
-    let core = cluster.node(stays).core.clone();
-    let again = pulls(&core, 0, Some(7)).await;
-    assert_eq!(again.len(), 1);
-    assert!(again[0].replayed);
-    assert_eq!(again[0].message.attempt, first[0].message.attempt);
-    assert_eq!(settles(&core, &first[0], End::Done).await, Settled::Done);
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_goes_away_while_he_waits_takes_no_message_along() {
-    let mut cluster = with_a_queue().await;
-    let core = cluster.node(2).core.clone();
-    for _ in 0..20 {
-        let asking = core.clone();
-        let waits = tokio::spawn(async move { pulls(&asking, 20, None).await });
-        eventually("wait", || match cluster.look(1, |m| m.server().waiting) {
+    let mut cluster = cluster_with_queue().await;
+    let data_plane = |id: u64| cluster.node(id).data_plane.clone();
+    let (first, second, third) = (data_plane(1), data_plane(2), data_plane(3));
+    let blocked_pull = tokio::spawn(async move { pull_messages(&second, 20, None).await });
+    eventually("wait", || {
+        match cluster.with_machine(1, |machine| machine.server().waiting) {
             1 => Ok(()),
             count => Err(format!("{count} wait")),
+        }
+    })
+    .await;
+    send_message(&first, "hello").await;
+    let pulled = blocked_pull.await.expect("the pull task finishes");
+    assert_eq!(
+        pulled[0].body.read().expect("the body is readable"),
+        "hello"
+    );
+    assert_eq!(
+        settle_message(&third, &pulled[0], Disposition::Ack).await,
+        SettleOutcome::Applied
+    );
+    assert!(pull_messages(&first, 0, None).await.is_empty());
+    cluster.wait_for_convergence().await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_lease_outlives_its_node_and_a_repeated_pull_returns_it() {
+    let mut cluster = cluster_with_queue().await;
+    let dead_node = cluster.leader().await;
+    let live_node = cluster.follower().await;
+    send_message(&cluster.node(dead_node).data_plane, "hello").await;
+    let first = pull_messages(&cluster.node(dead_node).data_plane, 0, Some(7)).await;
+    cluster.kill(dead_node).await;
+    cluster.leader_other_than(dead_node).await;
+    let data_plane = cluster.node(live_node).data_plane.clone();
+    let repeated = pull_messages(&data_plane, 0, Some(7)).await;
+    assert_eq!(repeated.len(), 1);
+    assert!(repeated[0].replayed);
+    assert_eq!(repeated[0].message.attempt, first[0].message.attempt);
+    assert_eq!(
+        settle_message(&data_plane, &first[0], Disposition::Ack).await,
+        SettleOutcome::Applied
+    );
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_canceled_pull_takes_no_message() {
+    let mut cluster = cluster_with_queue().await;
+    let data_plane = cluster.node(2).data_plane.clone();
+    for _ in 0..20 {
+        let puller = data_plane.clone();
+        let blocked_pull = tokio::spawn(async move { pull_messages(&puller, 20, None).await });
+        eventually("wait", || {
+            match cluster.with_machine(1, |machine| machine.server().waiting) {
+                1 => Ok(()),
+                count => Err(format!("{count} wait")),
+            }
         })
         .await;
         // At the same moment as the message comes.
-        let sent = sends(&cluster.node(1).core, "hello");
-        waits.abort();
+        let sent = send_message(&cluster.node(1).data_plane, "hello");
+        blocked_pull.abort();
         sent.await;
-        let pulled = pulls(&core, 20, None).await;
-        assert_eq!(pulled.len(), 1, "nobody else may have it");
+        let pulled = pull_messages(&data_plane, 20, None).await;
+        assert_eq!(
+            pulled.len(),
+            1,
+            "the canceled pull must not keep the message"
+        );
         assert_eq!(pulled[0].message.failures, 0);
-        settles(&core, &pulled[0], End::Done).await;
+        settle_message(&data_plane, &pulled[0], Disposition::Ack).await;
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plain_worker_and_a_leasing_one_share_a_queue() {
-    let mut cluster = with_a_queue().await;
-    let core = cluster.node(1).core.clone();
-    let bob = cluster.client(2);
-    bob.asks(beanstalk::Request::Watch(tube("mail"))).await;
-    sends(&core, "hello").await;
-    assert_eq!(bob.asks(RESERVE).await, "reserved 1 hello");
-    assert!(pulls(&core, 0, None).await.is_empty());
+async fn a_beanstalkd_worker_and_a_leasing_pull_share_a_queue() {
+    let mut cluster = cluster_with_queue().await;
+    let data_plane = cluster.node(1).data_plane.clone();
+    let worker = cluster.client(2);
+    worker.call(beanstalk::Request::Watch(tube("mail"))).await;
+    send_message(&data_plane, "hello").await;
+    assert_eq!(worker.call(RESERVE).await, "reserved 1 hello");
+    assert!(pull_messages(&data_plane, 0, None).await.is_empty());
     // His connection breaks: that is a failure, the first of two.
-    drop(bob);
-    let pulled = pulls(&core, 20, None).await;
+    drop(worker);
+    let pulled = pull_messages(&data_plane, 20, None).await;
     assert_eq!(pulled[0].message.failures, 1);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_one_is_told_that_nothing_was_done_or_that_nobody_knows() {
-    let mut cluster = with_a_queue().await;
-    let core = cluster.node(1).core.clone();
-    cluster.freeze();
-    let told = core.ask(send("hello")).await;
-    let told = told.expect_err("nobody could take it");
+async fn without_a_majority_a_command_fails_or_has_an_unknown_outcome() {
+    let mut cluster = cluster_with_queue().await;
+    let data_plane = cluster.node(1).data_plane.clone();
+    cluster.isolate_all();
+    let result = data_plane.submit(send("hello")).await;
+    let result = result.expect_err("there is no majority");
     assert!(
-        matches!(told, Unanswered::NoMajority | Unanswered::Unknown),
-        "{told:?}"
+        matches!(
+            result,
+            SubmitError::NoMajority | SubmitError::OutcomeUnknown
+        ),
+        "{result:?}"
     );
-    cluster.end().await;
+    cluster.shutdown().await;
 }

@@ -4,11 +4,11 @@
 //! This crate uses the node as a frontend does, and writes only client commands to the log. It is the only source of
 //! outbound HTTP in a node, and connects only to allowed addresses, whatever DNS returns.
 
+mod annotations;
 mod metrics;
-mod notes;
 mod outgoing;
 mod schedule;
-mod sqs_notes;
+mod sqs_annotations;
 #[cfg(test)]
 mod stored_formats;
 mod webhook;
@@ -18,32 +18,33 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use trellis_node::{CommandError, Node};
-use trellis_queue::managed::{Request, Sent};
+use trellis_queue::managed::{IdempotencyKey, SendOutcome};
 use trellis_types::TubeName;
 
-use webhook::{Dispatcher, Lookup, PolicyResolver, ResolveError, Sender, system_lookup};
+use webhook::{Dispatcher, Lookup, PolicyResolver, ResolveError, WebhookClient, system_lookup};
 
+pub use annotations::{Annotations, Consumer, DeliveryKind};
 pub use metrics::PushMetrics;
-pub use notes::{Consumer, Kind, Notes};
-pub use outgoing::Outgoing;
+pub use outgoing::OutgoingMode;
 pub use schedule::{
-    BadTiming, Last, Missed, OWN_QUEUE_PREFIX, Outcomes, Schedule, Template, Timing,
+    DeliveryTotals, LastRun, MessageTemplate, MissedRunPolicy, OWN_QUEUE_PREFIX, Schedule, Timing,
+    TimingError,
 };
-pub use sqs_notes::SqsNotes;
+pub use sqs_annotations::SqsAnnotations;
 pub use webhook::{
-    AddressRefused, Headers, Secret, Transport, UrlPolicy, url_origin, url_without_credentials,
+    Headers, Secret, Transport, UrlPolicy, UrlPolicyError, url_origin, url_without_credentials,
 };
 
 /// How long a name may take that is looked up before anything is sent there.
-const LOOKUP_WITHIN: Duration = Duration::from_secs(5);
+const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What an administrator says about it.
 #[derive(Clone, Debug)]
 pub struct PushSettings {
     /// Where messages may be sent.
-    pub guard: UrlPolicy,
+    pub url_policy: UrlPolicy,
     /// The time zone of schedules that name none.
-    pub zone: String,
+    pub default_zone: String,
     /// The memory of the node, which limits the webhooks and scheduled messages in flight.
     pub memory_bytes: u64,
 }
@@ -71,11 +72,11 @@ impl std::fmt::Debug for Push {
 impl Push {
     /// Begins to send what there is to send.
     pub fn start(node: Node, settings: PushSettings, metrics: PushMetrics) -> Self {
-        Self::start_over(None, node, settings, metrics)
+        Self::start_with_transport(None, node, settings, metrics)
     }
 
     /// As [`Self::start`], but webhooks use `transport`, if given, instead of the network.
-    pub fn start_over(
+    pub fn start_with_transport(
         transport: Option<Transport>,
         node: Node,
         settings: PushSettings,
@@ -85,8 +86,11 @@ impl Push {
         let (stop, stopped) = watch::channel(false);
         let tasks = TaskTracker::new();
         let sender = match transport {
-            Some(transport) => Ok(Sender::with_transport(settings.guard.clone(), transport)),
-            None => Sender::new(settings.guard.clone(), &lookup),
+            Some(transport) => Ok(WebhookClient::with_transport(
+                settings.url_policy.clone(),
+                transport,
+            )),
+            None => WebhookClient::new(settings.url_policy.clone(), &lookup),
         };
         let dispatcher = match sender {
             Ok(sender) => Some(Dispatcher::new(
@@ -115,7 +119,7 @@ impl Push {
     }
 
     /// Takes no more messages and waits until those are settled that are under way; at most so long.
-    pub async fn finish(&self, limit: Duration) {
+    pub async fn shutdown(&self, limit: Duration) {
         self.0.stop.send_replace(true);
         self.0.tasks.close();
         if tokio::time::timeout(limit, self.0.tasks.wait())
@@ -129,8 +133,8 @@ impl Push {
     }
 
     /// The time zone of schedules that name none.
-    pub fn zone(&self) -> &str {
-        &self.0.settings.zone
+    pub fn default_zone(&self) -> &str {
+        &self.0.settings.default_zone
     }
 
     /// Whether messages may go to this address, as far as can be told today.
@@ -138,15 +142,15 @@ impl Push {
     /// # Errors
     ///
     /// [`AddressRefused`]
-    pub async fn check(&self, url: &str) -> Result<(), AddressRefused> {
-        let url = self.0.settings.guard.check(url)?;
-        let names = PolicyResolver {
-            policy: self.0.settings.guard.clone(),
-            plain: url.scheme() == "http",
+    pub async fn check_url(&self, url: &str) -> Result<(), UrlPolicyError> {
+        let url = self.0.settings.url_policy.check(url)?;
+        let resolver = PolicyResolver {
+            policy: self.0.settings.url_policy.clone(),
+            is_plain_http: url.scheme() == "http",
             lookup: Arc::clone(&self.0.lookup),
         };
-        let looking = names.resolve_checked(url.host_str().unwrap_or_default().to_owned());
-        match tokio::time::timeout(LOOKUP_WITHIN, looking).await {
+        let resolving = resolver.resolve_checked(url.host_str().unwrap_or_default().to_owned());
+        match tokio::time::timeout(DNS_LOOKUP_TIMEOUT, resolving).await {
             // A name that leads nowhere now may do so when there is a message.
             Ok(Ok(_)) | Ok(Err(ResolveError::Lookup(_))) | Err(_) => Ok(()),
             Ok(Err(ResolveError::Refused(refused))) => Err(refused),
@@ -154,7 +158,7 @@ impl Push {
     }
 
     /// For how long this node leaves the receiver of a queue alone, because he is not well.
-    pub fn rests(&self, queue: &TubeName) -> Option<Duration> {
+    pub fn breaker_pause_remaining(&self, queue: &TubeName) -> Option<Duration> {
         self.0.dispatcher.as_ref()?.blocked_for(queue)
     }
 
@@ -168,16 +172,17 @@ impl Push {
     pub fn current_error(&self, queue: &TubeName, done: u64) -> Option<String> {
         let dispatcher = self.0.dispatcher.as_ref()?;
         let error = dispatcher.last_error(queue)?;
-        (dispatcher.done_at_failure(queue) >= Some(done) || self.rests(queue).is_some())
-            .then_some(error)
+        (dispatcher.done_at_failure(queue) >= Some(done)
+            || self.breaker_pause_remaining(queue).is_some())
+        .then_some(error)
     }
 
     /// Whether anything goes out.
-    pub fn outgoing(&self) -> Outgoing {
-        let cluster = self.0.node.members().cluster().unwrap_or_default();
-        let core = self.0.node.core();
-        let state = core.look(|machine| outgoing::state(machine, &cluster));
-        state.unwrap_or(Outgoing::Paused)
+    pub fn outgoing(&self) -> OutgoingMode {
+        let cluster_id = self.0.node.cluster().cluster_id().unwrap_or_default();
+        let data_plane = self.0.node.data_plane();
+        let state = data_plane.with_machine(|machine| outgoing::mode(machine, &cluster_id));
+        state.unwrap_or(OutgoingMode::Paused)
     }
 
     /// Pauses all that goes out, or lets it go on.
@@ -185,8 +190,8 @@ impl Push {
     /// # Errors
     ///
     /// [`CommandError`]
-    pub async fn pause(&self, paused: bool) -> Result<(), CommandError> {
-        outgoing::set(&self.0.node, paused, false).await
+    pub async fn set_paused(&self, paused: bool) -> Result<(), CommandError> {
+        outgoing::set_paused(&self.0.node, paused, false).await
     }
 
     /// To be called before the first thing is made that sends: from then on a copy of this cluster sends nothing before
@@ -195,8 +200,8 @@ impl Push {
     /// # Errors
     ///
     /// [`CommandError`]
-    pub async fn begin(&self) -> Result<(), CommandError> {
-        outgoing::set(&self.0.node, false, true).await
+    pub async fn init_outgoing(&self) -> Result<(), CommandError> {
+        outgoing::set_paused(&self.0.node, false, true).await
     }
 
     /// Sends the message of a schedule now. Its times stay as they are.
@@ -209,9 +214,16 @@ impl Push {
         name: &str,
         version: u64,
         schedule: Schedule,
-        request: Option<Request>,
-    ) -> Result<Option<Sent>, CommandError> {
-        schedule::send_now(self.0.node.core(), name, version, schedule, request).await
+        idempotency_key: Option<IdempotencyKey>,
+    ) -> Result<Option<SendOutcome>, CommandError> {
+        schedule::send_now(
+            self.0.node.data_plane(),
+            name,
+            version,
+            schedule,
+            idempotency_key,
+        )
+        .await
     }
 
     /// Moves the [`Schedule::pending_url`] of a schedule, if it has one, to its queue.
@@ -220,11 +232,11 @@ impl Push {
     ///
     /// [`CommandError`]
     pub async fn finish_url_change(&self, name: &str) -> Result<(), CommandError> {
-        schedule::finish_url_change(self.0.node.core(), name).await
+        schedule::finish_url_change(self.0.node.data_plane(), name).await
     }
 
     /// Seconds since 1970, by the clocks of most nodes.
-    pub fn now(&self) -> i64 {
-        i64::try_from(self.0.node.core().wall_ms() / 1_000).unwrap_or(i64::MAX)
+    pub fn unix_time(&self) -> i64 {
+        i64::try_from(self.0.node.data_plane().wall_ms() / 1_000).unwrap_or(i64::MAX)
     }
 }

@@ -16,19 +16,19 @@ use crate::webhook::DeliveryOutcome;
 /// What a node tells the operator of the webhooks that it sends. Cloning shares them.
 #[derive(Clone, Debug)]
 pub struct PushMetrics {
-    deliveries: Family<Outcome, Counter>,
-    seconds: Histogram,
-    pub(crate) resting: Gauge,
+    deliveries: Family<DeliveryLabels, Counter>,
+    response_time: Histogram,
+    pub(crate) open_breakers: Gauge,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Outcome {
-    outcome: Ended,
+struct DeliveryLabels {
+    outcome: OutcomeLabel,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 #[expect(non_camel_case_types, reason = "they are written so")]
-enum Ended {
+enum OutcomeLabel {
     done,
     failed,
     rejected,
@@ -39,8 +39,8 @@ impl Default for PushMetrics {
     fn default() -> Self {
         Self {
             deliveries: Family::default(),
-            seconds: Histogram::new(exponential_buckets(0.001, 2.0, 17)),
-            resting: Gauge::default(),
+            response_time: Histogram::new(exponential_buckets(0.001, 2.0, 17)),
+            open_breakers: Gauge::default(),
         }
     }
 }
@@ -57,23 +57,25 @@ impl PushMetrics {
             "webhook",
             "Response time of webhook receivers",
             Unit::Seconds,
-            self.seconds.clone(),
+            self.response_time.clone(),
         );
         registry.register(
             "webhooks_resting",
             "Queues whose webhook circuit breaker is open on this node",
-            self.resting.clone(),
+            self.open_breakers.clone(),
         );
     }
 
-    pub(crate) fn delivered(&self, verdict: &DeliveryOutcome, took: Duration) {
-        let outcome = match verdict {
-            DeliveryOutcome::Done => Ended::done,
-            DeliveryOutcome::Failed { .. } => Ended::failed,
-            DeliveryOutcome::Rejected { .. } | DeliveryOutcome::Gone => Ended::rejected,
-            DeliveryOutcome::Refused(_) => Ended::refused,
+    pub(crate) fn record_delivery(&self, delivery: &DeliveryOutcome, duration: Duration) {
+        let outcome = match delivery {
+            DeliveryOutcome::Done => OutcomeLabel::done,
+            DeliveryOutcome::Failed { .. } => OutcomeLabel::failed,
+            DeliveryOutcome::Rejected { .. } | DeliveryOutcome::Gone => OutcomeLabel::rejected,
+            DeliveryOutcome::Refused(_) => OutcomeLabel::refused,
         };
-        self.deliveries.get_or_create(&Outcome { outcome }).inc();
-        self.seconds.observe(took.as_secs_f64());
+        self.deliveries
+            .get_or_create(&DeliveryLabels { outcome })
+            .inc();
+        self.response_time.observe(duration.as_secs_f64());
     }
 }

@@ -5,18 +5,18 @@ use serde::{Deserialize, Serialize};
 use trellis_node::{CommandError, ManagedCommand as _, Node};
 use trellis_queue::{
     Machine,
-    managed::{DocumentKind, Refusal, ReplaceDocument},
+    managed::{DocumentKind, QueueError, ReplaceDocument},
 };
 
 /// Of the document that says it.
-const NAME: &str = "outgoing";
+const DOCUMENT_NAME: &str = "outgoing";
 
 /// How often a change is tried again when somebody else was quicker.
-const TRIES: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 
 /// What is said of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Stored {
+struct OutgoingDocument {
     /// The cluster that may send.
     cluster: String,
     #[serde(default)]
@@ -25,7 +25,7 @@ struct Stored {
 
 /// Whether messages go out by themselves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outgoing {
+pub enum OutgoingMode {
     /// They do.
     On,
     /// Somebody has paused them.
@@ -34,19 +34,19 @@ pub enum Outgoing {
     Restored,
 }
 
-fn stored(machine: &Machine) -> Option<(Stored, u64)> {
-    let document = machine.document(DocumentKind::Setting, NAME)?;
+fn read_document(machine: &Machine) -> Option<(OutgoingDocument, u64)> {
+    let document = machine.document(DocumentKind::Setting, DOCUMENT_NAME)?;
     let stored = serde_json::from_slice(&document.value).ok()?;
     Some((stored, document.version))
 }
 
 /// As a node of `cluster` sees it.
-pub(crate) fn state(machine: &Machine, cluster: &str) -> Outgoing {
-    match stored(machine) {
-        Some((stored, _)) if stored.cluster != cluster => Outgoing::Restored,
-        Some((stored, _)) if stored.paused => Outgoing::Paused,
+pub(crate) fn mode(machine: &Machine, cluster_id: &str) -> OutgoingMode {
+    match read_document(machine) {
+        Some((stored, _)) if stored.cluster != cluster_id => OutgoingMode::Restored,
+        Some((stored, _)) if stored.paused => OutgoingMode::Paused,
         // Nothing was ever to be sent.
-        _ => Outgoing::On,
+        _ => OutgoingMode::On,
     }
 }
 
@@ -55,31 +55,35 @@ pub(crate) fn state(machine: &Machine, cluster: &str) -> Outgoing {
 /// # Errors
 ///
 /// [`CommandError`]
-pub(crate) async fn set(node: &Node, paused: bool, only_first: bool) -> Result<(), CommandError> {
-    let cluster = node.members().cluster().unwrap_or_default();
-    let wanted = Stored { cluster, paused };
+pub(crate) async fn set_paused(
+    node: &Node,
+    paused: bool,
+    only_if_unset: bool,
+) -> Result<(), CommandError> {
+    let cluster = node.cluster().cluster_id().unwrap_or_default();
+    let wanted = OutgoingDocument { cluster, paused };
     let value = serde_json::to_vec(&wanted).unwrap_or_default();
-    for _ in 0..TRIES {
-        node.core().catch_up().await?;
-        let found = node.core().look(stored).flatten();
+    for _ in 0..ATTEMPTS_MAX {
+        node.data_plane().catch_up().await?;
+        let found = node.data_plane().with_machine(read_document).flatten();
         let version = match found {
-            Some((found, _)) if only_first || found == wanted => return Ok(()),
+            Some((found, _)) if only_if_unset || found == wanted => return Ok(()),
             Some((_, version)) => version,
             None => 0,
         };
         let replace = ReplaceDocument {
             kind: DocumentKind::Setting,
-            name: NAME.to_owned(),
+            name: DOCUMENT_NAME.to_owned(),
             version,
             value: Some(value.clone().into()),
             send: None,
         };
         let command = replace.clone().into_command();
-        node.members().need_level(command.level()).await?;
-        match node.core().execute(replace).await {
-            Err(CommandError::Refused(Refusal::Conflict(_))) => {}
-            done => return done.map(drop),
+        node.cluster().require_level(command.level()).await?;
+        match node.data_plane().execute(replace).await {
+            Err(CommandError::Refused(QueueError::Conflict(_))) => {}
+            result => return result.map(drop),
         }
     }
-    Err(Refusal::Conflict(0).into())
+    Err(QueueError::Conflict(0).into())
 }

@@ -6,27 +6,30 @@
 
 use trellis_types::TubeName;
 
-use crate::{Consumer, Headers, Kind, Last, Missed, Notes, Schedule, Secret, Template, Timing};
+use crate::{
+    Annotations, Consumer, DeliveryKind, Headers, LastRun, MessageTemplate, MissedRunPolicy,
+    Schedule, Secret, Timing,
+};
 
 fn secret() -> Secret {
     Secret::parse("whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA").expect("a valid secret")
 }
 
-fn notes_with(consumer: Consumer) -> Notes {
-    let mut notes = Notes::default();
-    notes.consumer = Some(consumer);
-    notes
+fn annotations_with(consumer: Consumer) -> Annotations {
+    let mut annotations = Annotations::default();
+    annotations.consumer = Some(consumer);
+    annotations
 }
 
-fn schedule_with(timing: Timing, missed: Missed) -> Schedule {
-    let (queue, message) = (TubeName::default_tube(), Template::new(b"hi???", 7));
+fn schedule_with(timing: Timing, missed: MissedRunPolicy) -> Schedule {
+    let (queue, message) = (TubeName::default_tube(), MessageTemplate::new(b"hi???", 7));
     Schedule::new(timing, &queue, message, missed, 1).expect("a valid timing")
 }
 
 #[track_caller]
-fn assert_notes(notes: &Notes, json: &str) {
-    assert_eq!(String::from_utf8_lossy(&notes.to_bytes()), json);
-    assert_eq!(&Notes::read(json.as_bytes()), notes);
+fn assert_annotations(annotations: &Annotations, json: &str) {
+    assert_eq!(String::from_utf8_lossy(&annotations.to_bytes()), json);
+    assert_eq!(&Annotations::read(json.as_bytes()), annotations);
 }
 
 #[track_caller]
@@ -43,7 +46,7 @@ fn current_and_rotated_secrets() {
             r#"{"secret":"whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"}"#,
         ),
         (
-            secret().ending(100),
+            secret().expiring_at(100),
             r#"{"secret":"whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA","until":100}"#,
         ),
     ] {
@@ -53,19 +56,22 @@ fn current_and_rotated_secrets() {
 }
 
 #[test]
-fn notes_of_each_consumer_kind() {
+fn annotations_of_each_consumer_kind() {
     for (kind, json) in [
-        (Kind::Pull, r#"{"consumer":{"kind":"pull"}}"#),
-        (Kind::Url, r#"{"consumer":{"kind":"url"}}"#),
-        (Kind::Function, r#"{"consumer":{"kind":"function"}}"#),
+        (DeliveryKind::Pull, r#"{"consumer":{"kind":"pull"}}"#),
+        (DeliveryKind::Url, r#"{"consumer":{"kind":"url"}}"#),
+        (
+            DeliveryKind::Function,
+            r#"{"consumer":{"kind":"function"}}"#,
+        ),
     ] {
-        assert_notes(&notes_with(Consumer::new(kind)), json);
+        assert_annotations(&annotations_with(Consumer::new(kind)), json);
     }
 }
 
 #[test]
-fn notes_of_a_stopped_webhook() {
-    let mut consumer = Consumer::new(Kind::Url);
+fn annotations_of_a_stopped_webhook() {
+    let mut consumer = Consumer::new(DeliveryKind::Url);
     consumer.url = "https://hooks.example/in".to_owned();
     consumer.secrets = vec![secret()];
     consumer.stopped = Some("gone".to_owned());
@@ -73,15 +79,15 @@ fn notes_of_a_stopped_webhook() {
         r#"{"consumer":{"kind":"url","url":"https://hooks.example/in","#,
         r#""secrets":[{"secret":"whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"}],"stopped":"gone"}}"#,
     );
-    assert_notes(&notes_with(consumer), json);
+    assert_annotations(&annotations_with(consumer), json);
 }
 
 #[test]
 fn a_paused_cron_schedule_with_missed_runs() {
     let timing = Timing::cron("0 * * * *", "UTC").expect("a valid expression");
-    let mut schedule = schedule_with(timing, Missed::Skip);
+    let mut schedule = schedule_with(timing, MissedRunPolicy::Skip);
     schedule.paused = true;
-    schedule.last = Some(Last {
+    schedule.last = Some(LastRun {
         due: 0,
         at: 1,
         sent: false,
@@ -98,7 +104,7 @@ fn a_paused_cron_schedule_with_missed_runs() {
 
 #[test]
 fn a_one_time_schedule_before_and_after_its_run() {
-    let mut schedule = schedule_with(Timing::At { at: 60 }, Missed::Once);
+    let mut schedule = schedule_with(Timing::At { at: 60 }, MissedRunPolicy::Once);
     let json = concat!(
         r#"{"timing":{"at":60},"queue":"default","message":{"body":"aGk/Pz8=","priority":7},"#,
         r#""missed":"once","next":60}"#,
@@ -106,7 +112,7 @@ fn a_one_time_schedule_before_and_after_its_run() {
     assert_schedule(&schedule, json);
 
     schedule.next = None;
-    schedule.last = Some(Last {
+    schedule.last = Some(LastRun {
         due: 60,
         at: 61,
         sent: true,
@@ -122,34 +128,34 @@ fn a_one_time_schedule_before_and_after_its_run() {
 
 #[test]
 fn fields_added_after_release_1f0abf3() {
-    let mut consumer = Consumer::new(Kind::Url);
+    let mut consumer = Consumer::new(DeliveryKind::Url);
     consumer.version = 2;
     consumer.outage_grace_s = Some(60);
-    let mut notes = notes_with(consumer);
-    notes.of_schedule = true;
+    let mut annotations = annotations_with(consumer);
+    annotations.of_schedule = true;
     let json = r#"{"consumer":{"kind":"url","version":2,"outage_grace_s":60},"of_schedule":true}"#;
-    assert_notes(&notes, json);
+    assert_annotations(&annotations, json);
 
     // `Last` drops unknown fields, so a round trip is enough here.
     let json = r#"{"due":60,"at":61,"sent":true,"totals":{"done":3,"failed":4}}"#;
-    let last: Last = serde_json::from_str(json).expect("JSON");
+    let last: LastRun = serde_json::from_str(json).expect("JSON");
     assert_eq!(serde_json::to_string(&last).expect("JSON"), json);
 }
 
 #[test]
 fn webhook_options_added_after_release_1f0abf3() {
-    let mut consumer = Consumer::new(Kind::Url);
+    let mut consumer = Consumer::new(DeliveryKind::Url);
     let given = [("X-Key".to_owned(), "1".to_owned())].into();
     consumer.headers = Headers::parse(&given).expect("valid headers");
     consumer.id_prefix = "eu-".to_owned();
     consumer.added_concurrency = true;
     let json = r#"{"consumer":{"kind":"url","headers":{"x-key":"1"},"id_prefix":"eu-","added_concurrency":true}}"#;
-    assert_notes(&notes_with(consumer), json);
+    assert_annotations(&annotations_with(consumer), json);
 }
 
 #[test]
 fn a_pending_url_added_after_release_1f0abf3() {
-    let mut schedule = schedule_with(Timing::At { at: 60 }, Missed::Once);
+    let mut schedule = schedule_with(Timing::At { at: 60 }, MissedRunPolicy::Once);
     schedule.pending_url = Some("https://hooks.example/in".to_owned());
     let json = concat!(
         r#"{"timing":{"at":60},"queue":"default","message":{"body":"aGk/Pz8=","priority":7},"#,

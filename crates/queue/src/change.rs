@@ -3,7 +3,7 @@ use trellis_types::{JobId, NodeId, SessionId};
 
 use crate::{
     TubeId,
-    managed::{DocumentId, FiledRecord, LaneId, Span},
+    managed::{DocumentId, MessageGroupId, Resolution, SegmentRecord},
 };
 
 /// The only way out of the machine: the disk, live views and counters all read this list.
@@ -23,7 +23,7 @@ pub enum Change {
     Row(Key),
     /// A record of message history. It is deleted with the row of its segment. If it keeps a body, the store copies
     /// the job's.
-    Record(Box<FiledRecord>),
+    HistoryRecord(Box<SegmentRecord>),
 }
 
 /// Names one row of the machine's image. Every put moves some, so it stays small: see the test below.
@@ -36,27 +36,27 @@ pub enum Key {
     /// A job's header.
     Job(JobId),
     /// What is known of a node's origins.
-    Origin(NodeId),
+    Incarnation(NodeId),
     /// A parked reserve.
-    Wait(SessionId),
+    BlockedReserve(SessionId),
     /// What makes a tube a queue.
     Queue(TubeId),
     /// What a queue counts.
     Counters(TubeId),
     /// The past of a queue in steps of one length.
-    History(TubeId, Span),
+    TimeSeries(TubeId, Resolution),
     /// What is special about a message.
     Attributes(JobId),
     /// The messages of one key.
-    Lane(LaneId),
+    MessageGroup(MessageGroupId),
     /// A remembered request.
-    Memo([u64; 2]),
+    DedupRecord([u64; 2]),
     /// A small named value.
     Document(DocumentId),
     /// Which group owns which tube.
     Routing,
     /// A segment of message history.
-    Segment(u64),
+    HistorySegment(u64),
     /// The worker of a session.
     Worker(SessionId),
 }

@@ -1,11 +1,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trellis_types::{GroupId, JobId, NodeId, OriginId, Priority, Seconds, Timestamp, TubeName};
+use trellis_types::{
+    GroupId, IncarnationId, JobId, NodeId, Priority, Seconds, Timestamp, TubeName,
+};
 
 use crate::{
     RoutingTable, WorkerInfo,
-    managed::{Act, DropQueue, Pull, ReplaceDocument, Send, SetQueue, Settle},
+    managed::{
+        BulkCommand, DropQueue, PullCommand, ReplaceDocument, SendCommand, SetQueue, SettleCommand,
+    },
 };
 
 /// Everything that a session or an origin can do to the world. What is not listed here cannot
@@ -74,7 +78,7 @@ pub enum Command {
     },
     /// A portion of a kick that is too large for one entry: looks at one kind of jobs only, so that
     /// what comes behind the last buried one is not kicked as well.
-    KickPortion {
+    KickChunk {
         /// The used tube.
         tube: TubeName,
         /// At most so many.
@@ -96,12 +100,12 @@ pub enum Command {
     },
     /// The client closed its sending side: if its reserve is still parked the reply is
     /// `TIMED_OUT`, else nothing. Never Skipped.
-    EndWait,
+    CancelReserve,
     /// The session is over: its wait goes, then its holds return in order of reservation. Never
     /// Skipped.
     CloseSession {
         /// What its client was not told of.
-        unseen: Unseen,
+        undelivered: UndeliveredJobs,
         /// The connection ended without a `quit`, while its node went on: in a queue that is a failure of
         /// what the client held.
         lost: bool,
@@ -129,13 +133,13 @@ pub enum Command {
     /// Makes an empty queue a plain tube again.
     DropQueue(Box<DropQueue>),
     /// Puts messages into a queue.
-    Send(Box<Send>),
+    Send(Box<SendCommand>),
     /// Takes messages of a queue, or waits for some.
-    Pull(Box<Pull>),
+    Pull(Box<PullCommand>),
     /// Says what became of messages.
-    Settle(Box<Settle>),
+    Settle(Box<SettleCommand>),
     /// Does something to many messages.
-    Act(Box<Act>),
+    Bulk(Box<BulkCommand>),
     /// Replaces a document.
     ReplaceDocument(Box<ReplaceDocument>),
     /// Names the worker of this session until it is closed. Feature level 3.
@@ -162,9 +166,9 @@ impl Command {
 /// Holds of a session that its client was not told of: it was given them when it had gone. Counts from
 /// feature level 2 on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Unseen {
+pub struct UndeliveredJobs {
     /// All from this number on ([`Machine::next_sequence`](crate::Machine::next_sequence)).
-    pub from: Option<u64>,
+    pub from_sequence: Option<u64>,
     /// And those of these jobs.
     pub jobs: Vec<JobId>,
 }
@@ -177,25 +181,25 @@ pub struct Unseen {
 pub enum LeaderCommand {
     /// A new run of a node may send batches. Ignored unless above the highest run known of that
     /// node; a repeat changes nothing; a higher one ends the earlier run.
-    OpenOrigin(OriginId),
+    OpenIncarnation(IncarnationId),
     /// The origin is not present: its waiters are passed over.
-    SuspendOrigin(OriginId),
+    SuspendIncarnation(IncarnationId),
     /// The origin is present again: ready jobs are offered to its waiters in the same apply.
-    ResumeOrigin(OriginId),
+    ResumeIncarnation(IncarnationId),
     /// The origin's lease is over: its waits go, then all its holds return.
-    ExpireOrigin(OriginId),
+    ExpireIncarnation(IncarnationId),
     /// As [`Self::ExpireOrigin`], but the reservations of beanstalkd clients are orphaned. Feature level 4.
-    OrphanOrigin {
+    OrphanReservations {
         /// The origin to end.
-        origin: OriginId,
+        incarnation: IncarnationId,
         /// When the orphaned reservations end at the latest.
         until: Timestamp,
     },
     /// Gives back what the origin was given after that moment: its delivery lease was over by then, so no
     /// client was told. Feature level 2.
-    TakeBack {
+    RevokeReservations {
         /// Whose holds.
-        origin: OriginId,
+        incarnation: IncarnationId,
         /// The end of its delivery lease.
         after: Timestamp,
     },
@@ -237,7 +241,7 @@ pub enum Setting {
     /// What all members agree to understand; never decreases.
     FeatureLevel(u32),
     /// The most bytes of message history in all queues; 0 suspends recording. Feature level 3.
-    ArchiveBytesMax(u64),
+    HistoryBytesMax(u64),
     /// Identifies the cluster. If it changes, after a restore or recovery, history has a gap until now. Feature level 3.
-    ArchiveCluster(u64),
+    HistoryClusterId(u64),
 }

@@ -1,4 +1,4 @@
-use trellis_types::{ConnectionId, OriginId, Timestamp};
+use trellis_types::{ConnectionId, IncarnationId, Timestamp};
 
 use crate::{Command, LeaderCommand};
 
@@ -8,14 +8,14 @@ use crate::{Command, LeaderCommand};
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     /// Cluster time, stamped by the leader that proposed the entry.
-    pub at: Timestamp,
+    pub timestamp: Timestamp,
     /// What is to be done then.
-    pub content: Content,
+    pub content: EntryContent,
 }
 
 /// What an entry carries: the merged batches of all nodes, or words of the leader alone.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Content {
+pub enum EntryContent {
     /// Batches in the order the leader took them.
     Batches(Vec<Batch>),
     /// Commands of the leader itself.
@@ -29,16 +29,16 @@ pub enum Content {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Batch {
     /// Whose sessions these are.
-    pub origin: OriginId,
+    pub incarnation: IncarnationId,
     /// Its place among the origin's batches, from 1.
     pub seq: u64,
     /// The commands in order.
-    pub items: Vec<Item>,
+    pub items: Vec<BatchItem>,
 }
 
 /// One command of a batch and the connection that it came from.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Item {
+pub struct BatchItem {
     /// Which connection of the origin; 0 for the origin's own commands (`TubeRef`).
     pub connection: ConnectionId,
     /// What is to be done.

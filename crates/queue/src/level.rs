@@ -20,7 +20,7 @@ pub const LEVEL_4: u32 = 4;
 
 /// From this level on a hold has a moment at which it began, and a reservation that no client was told of
 /// is not counted against its job.
-pub(crate) const UNSEEN_FROM: u32 = 2;
+pub(crate) const UNDELIVERED_MIN_LEVEL: u32 = 2;
 
 impl Command {
     /// The level from which on every member understands this command. It must not enter the log
@@ -29,7 +29,7 @@ impl Command {
         match self {
             Self::Send(send) => send.messages.iter().map(Message::level).fold(2, u32::max),
             Self::DropQueue(drop) if drop.purge.is_some() => LEVEL_3,
-            Self::Pull(pull) if pull.only.is_some() || pull.runs => LEVEL_3,
+            Self::Pull(pull) if pull.only_message.is_some() || pull.consecutive => LEVEL_3,
             Self::ReplaceDocument(replace) if replace.kind == DocumentKind::Task => LEVEL_3,
             Self::SetQueue(set) if set.policy.level() >= LEVEL_3 => LEVEL_3,
             Self::Identify(_) => LEVEL_3,
@@ -42,10 +42,10 @@ impl Command {
             | Self::Bury { .. }
             | Self::Touch { .. }
             | Self::Kick { .. }
-            | Self::KickPortion { .. }
+            | Self::KickChunk { .. }
             | Self::KickJob { .. }
             | Self::PauseTube { .. }
-            | Self::EndWait
+            | Self::CancelReserve
             // Older versions skip what they do not know of it.
             | Self::CloseSession { .. }
             | Self::TubeRef { .. }
@@ -54,7 +54,7 @@ impl Command {
             | Self::DropQueue(_)
             | Self::Pull(_)
             | Self::Settle(_)
-            | Self::Act(_)
+            | Self::Bulk(_)
             | Self::ReplaceDocument(_) => 2,
         }
     }
@@ -65,8 +65,10 @@ impl Command {
         match self {
             Self::Send(send) => send.messages.len().max(1),
             Self::Settle(settle) => settle.items.len().max(1),
-            Self::Act(act) => act.jobs.len().max(1),
-            Self::Pull(pull) => usize::try_from(pull.max).unwrap_or(usize::MAX).max(1),
+            Self::Bulk(bulk) => bulk.jobs.len().max(1),
+            Self::Pull(pull) => usize::try_from(pull.messages_max)
+                .unwrap_or(usize::MAX)
+                .max(1),
             _ => 1,
         }
     }

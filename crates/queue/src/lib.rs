@@ -22,21 +22,24 @@ mod entry;
 mod level;
 mod machine;
 pub mod managed;
-mod outcome;
+mod reply;
 mod routing;
 mod row;
 mod view;
 mod worker;
 
 pub use change::{Change, Key};
-pub use command::{Command, LeaderCommand, Setting, Unseen};
-pub use entry::{Batch, Content, Entry, Item};
+pub use command::{Command, LeaderCommand, Setting, UndeliveredJobs};
+pub use entry::{Batch, BatchItem, Entry, EntryContent};
 pub use level::{FEATURE_LEVEL, LEVEL_3, LEVEL_4};
-pub use machine::{BadImage, Cursor, Machine, Messages};
-pub use outcome::{Answer, DiscardReason, Event, Fate, Outcome, Timing, TimingKind, Verdict};
-pub use routing::{GroupEntry, RoutingTable, Rule};
-pub use row::{
-    JobRow, JobState, MetaRow, OriginRow, RetentionPause, Row, TubeId, TubeRow, WaitRow,
+pub use machine::{LoadError, Machine, MessageCursor, MessageViewPage};
+pub use reply::{
+    BatchStatus, CommandReply, CommandStatus, DiscardReason, Event, Outcome, Timing, TimingKind,
 };
-pub use view::{JobView, MisplacedTube, OriginView, ServerView, TubeView};
+pub use routing::{GroupEntry, RoutingRule, RoutingTable};
+pub use row::{
+    BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, RetentionPause, Row, TubeId,
+    TubeRow,
+};
+pub use view::{IncarnationView, JobView, MisplacedTube, ServerView, TubeView};
 pub use worker::{Protocol, WorkerInfo, WorkerRow};

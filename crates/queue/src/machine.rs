@@ -2,29 +2,29 @@
 //! of its own below.
 
 mod batch;
-mod by_name;
 mod check;
 mod digest;
-mod due;
-mod image;
+mod incarnation;
 mod jobs;
 mod kick;
 mod leader;
+mod load;
 mod managed;
-mod origin;
+mod name_map;
 mod orphans;
 mod pause;
 mod put;
-mod read;
+mod query;
 mod reference;
 mod reserve;
 mod routing;
 mod session;
 mod settle;
-mod standing;
+mod timers;
+mod transition;
 mod tube;
 mod tubes;
-mod wait;
+mod waiters;
 mod workers;
 
 use std::{
@@ -33,22 +33,22 @@ use std::{
 };
 
 use trellis_types::{
-    JobId, NodeId, OriginId, Run, Seconds, SessionId, Timestamp, TubeName, limits,
+    Epoch, IncarnationId, JobId, NodeId, Seconds, SessionId, Timestamp, TubeName, limits,
 };
 
-pub use image::BadImage;
-pub use managed::{Cursor, Messages};
+pub use load::LoadError;
+pub use managed::{MessageCursor, MessageViewPage};
 
 use crate::{
-    Change, Content, Entry, JobState, Key, LEVEL_3, LEVEL_4, MetaRow, Outcome, RoutingTable,
+    Change, Entry, EntryContent, JobState, Key, LEVEL_3, LEVEL_4, MetaRow, Outcome, RoutingTable,
     TubeId, WorkerInfo,
-    managed::{Attributes, LaneId},
+    managed::{Attributes, MessageGroupId},
 };
-use by_name::ByName;
-use due::Due;
+use incarnation::IncarnationState;
 use jobs::Jobs;
-use managed::{DeadLetters, Documents, Lane, Memos, Report};
-use origin::Live;
+use managed::{DeadLetterIndex, DedupTable, DocumentTable, EntryReport, MessageGroup};
+use name_map::NameMap;
+use timers::Timers;
 use tubes::Tubes;
 
 /// The replicated state and everything that may happen to it.
@@ -63,79 +63,79 @@ pub struct Machine {
     meta: MetaRow,
     jobs: Jobs,
     /// Who holds what; a job is in here exactly while it is reserved.
-    holds: BTreeMap<JobId, Hold>,
+    reservations: BTreeMap<JobId, Reservation>,
     /// The workers of holds that began with a pull.
-    holders: BTreeMap<JobId, Arc<WorkerInfo>>,
+    pull_workers: BTreeMap<JobId, Arc<WorkerInfo>>,
     /// How many reservations of a job no client was told of. Few jobs have any.
-    unseen: BTreeMap<JobId, u32>,
+    undelivered: BTreeMap<JobId, u32>,
     /// The lengths of trailers. They are not among the attributes, because a move to a plain tube drops those.
     trailers: BTreeMap<JobId, u32>,
     tubes: Tubes,
-    names: ByName<TubeId>,
+    tube_ids: NameMap<TubeId>,
     /// The highest run ever opened of each node, so that runs never repeat.
-    runs: BTreeMap<NodeId, Run>,
+    highest_epochs: BTreeMap<NodeId, Epoch>,
     /// The open origins; of each node at most one, its highest run.
-    origins: BTreeMap<OriginId, Live>,
-    due: Due,
+    incarnations: BTreeMap<IncarnationId, IncarnationState>,
+    timers: Timers,
     counts: Counts,
     /// What is special about messages of queues. Few have any; a plain job never.
     attributes: BTreeMap<JobId, Box<Attributes>>,
     /// The messages of each key that has some.
-    lanes: BTreeMap<LaneId, Lane>,
-    dead_letters: DeadLetters,
-    memos: Memos,
-    documents: Documents,
+    message_groups: BTreeMap<MessageGroupId, MessageGroup>,
+    dead_letters: DeadLetterIndex,
+    dedup_records: DedupTable,
+    documents: DocumentTable,
     /// The queue of each history segment, oldest first.
-    segments: BTreeMap<u64, TubeId>,
-    report: Report,
+    history_segments: BTreeMap<u64, TubeId>,
+    report: EntryReport,
     /// The queues that may have a consumer. Most have none.
-    noted: BTreeSet<TubeId>,
+    queues_with_consumers: BTreeSet<TubeId>,
     /// Which group owns which tube; nothing as long as there is only one.
     routing: Option<Box<RoutingTable>>,
     /// Lanes that may have to show another message. Empty between applies.
-    changed_lanes: BTreeSet<LaneId>,
+    changed_message_groups: BTreeSet<MessageGroupId>,
     /// The same for the turn that messages without a key share.
-    changed_turns: BTreeSet<TubeId>,
+    changed_shared_turns: BTreeSet<TubeId>,
     /// Queues in which a place, a turn or a token has become free. Empty between applies.
-    freed: BTreeSet<TubeId>,
+    queues_to_dispatch: BTreeSet<TubeId>,
     /// Messages that expired during a delivery which has just ended. Empty between applies.
     returned_expired: Vec<JobId>,
     /// Messages that pulls got in this apply beyond the first of each.
-    pulled: usize,
+    extra_pulled: usize,
     /// Sum of the fingerprints of all rows but those in `touched`.
-    sum: u64,
+    digest: u64,
     /// Rows that this apply has changed or is about to. Empty between applies.
-    touched: BTreeSet<Key>,
+    dirty: BTreeSet<Key>,
 }
 
 /// A live reservation.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Hold {
+struct Reservation {
     holder: SessionId,
     deadline: Timestamp,
     /// Orders the holds of one session.
     sequence: u64,
     /// When it began.
-    since: Timestamp,
+    reserved_at: Timestamp,
     /// The time that was granted at first; 0 if it is not recorded.
-    length: Seconds,
+    initial_ttr: Seconds,
 }
 
-impl Hold {
-    fn of(state: JobState) -> Option<Self> {
+impl Reservation {
+    fn from_state(state: JobState) -> Option<Self> {
         match state {
             JobState::Reserved {
                 holder,
                 deadline,
                 sequence,
-                since,
-                length,
+                reserved_at,
+                initial_ttr,
             } => Some(Self {
                 holder,
                 deadline,
                 sequence,
-                since,
-                length,
+                reserved_at,
+                initial_ttr,
             }),
             _ => None,
         }
@@ -146,8 +146,8 @@ impl Hold {
             holder: self.holder,
             deadline: self.deadline,
             sequence: self.sequence,
-            since: self.since,
-            length: self.length,
+            reserved_at: self.reserved_at,
+            initial_ttr: self.initial_ttr,
         }
     }
 }
@@ -163,18 +163,18 @@ struct Counts {
     job_bytes: u64,
     queues: u64,
     /// What attributes, memos and documents weigh, in ready jobs.
-    extras: u64,
+    extra_job_equivalents: u64,
     /// The memory of managed state. It replaces `extras` from feature level 3.
     managed_bytes: u64,
     /// The size of all history segments.
-    archived_bytes: u64,
+    history_bytes: u64,
 }
 
 impl Machine {
     /// The machine of a cluster in which nothing has happened yet: no job, the tube `default`, no
     /// origin, time 0, the settings at their defaults.
     pub fn new() -> Self {
-        let mut machine = Self::bare(MetaRow {
+        let mut machine = Self::empty(MetaRow {
             next_job: 1,
             next_tube: 1,
             next_sequence: 1,
@@ -185,42 +185,42 @@ impl Machine {
             ..MetaRow::default()
         });
         machine.create_tube(TubeName::default_tube());
-        machine.touched.clear();
-        machine.sum = machine.full_sum();
+        machine.dirty.clear();
+        machine.digest = machine.compute_digest();
         machine
     }
 
     /// Nothing at all, not even `default`.
-    fn bare(meta: MetaRow) -> Self {
+    fn empty(meta: MetaRow) -> Self {
         Self {
             meta,
             jobs: Jobs::default(),
-            holds: BTreeMap::new(),
-            holders: BTreeMap::new(),
-            unseen: BTreeMap::new(),
+            reservations: BTreeMap::new(),
+            pull_workers: BTreeMap::new(),
+            undelivered: BTreeMap::new(),
             trailers: BTreeMap::new(),
             tubes: Tubes::default(),
-            names: ByName::default(),
-            runs: BTreeMap::new(),
-            origins: BTreeMap::new(),
-            due: Due::default(),
+            tube_ids: NameMap::default(),
+            highest_epochs: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
+            timers: Timers::default(),
             counts: Counts::default(),
             attributes: BTreeMap::new(),
-            lanes: BTreeMap::new(),
-            dead_letters: DeadLetters::default(),
-            memos: Memos::default(),
-            documents: Documents::default(),
-            segments: BTreeMap::new(),
-            report: Report::default(),
-            noted: BTreeSet::new(),
+            message_groups: BTreeMap::new(),
+            dead_letters: DeadLetterIndex::default(),
+            dedup_records: DedupTable::default(),
+            documents: DocumentTable::default(),
+            history_segments: BTreeMap::new(),
+            report: EntryReport::default(),
+            queues_with_consumers: BTreeSet::new(),
             routing: None,
-            changed_lanes: BTreeSet::new(),
-            changed_turns: BTreeSet::new(),
-            freed: BTreeSet::new(),
+            changed_message_groups: BTreeSet::new(),
+            changed_shared_turns: BTreeSet::new(),
+            queues_to_dispatch: BTreeSet::new(),
             returned_expired: Vec::new(),
-            pulled: 0,
-            sum: 0,
-            touched: BTreeSet::new(),
+            extra_pulled: 0,
+            digest: 0,
+            dirty: BTreeSet::new(),
         }
     }
 
@@ -233,41 +233,41 @@ impl Machine {
     pub fn apply(&mut self, entry: &Entry) -> Outcome {
         let mut out = Outcome::default();
         // Time is in this row, so it changes with every entry.
-        self.touch(Key::Meta);
+        self.mark_dirty(Key::Meta);
         // A new leader's clock may lag behind the old one's; time in the log never runs back.
-        let is_behind = self.next_due().is_some_and(|at| at <= self.meta.now);
-        self.meta.now = self.meta.now.max(entry.at);
+        let has_backlog = self.next_due().is_some_and(|at| at <= self.meta.now);
+        self.meta.now = self.meta.now.max(entry.timestamp);
         if self.meta.resume_retention(self.meta.now) {
             self.reindex_all_ages();
         }
-        self.fall_due(bound_of(&entry.content, is_behind), &mut out);
+        self.fire_timers(timer_budget(&entry.content, has_backlog), &mut out);
         match &entry.content {
-            Content::Batches(batches) => {
+            EntryContent::Batches(batches) => {
                 for batch in batches {
-                    self.batch(batch, &mut out);
+                    self.apply_batch(batch, &mut out);
                 }
             }
-            Content::Leader(commands) => {
+            EntryContent::Leader(commands) => {
                 for command in commands {
-                    self.lead(command, &mut out);
-                    self.serve_freed(&mut out);
+                    self.apply_leader_command(command, &mut out);
+                    self.dispatch_pending_queues(&mut out);
                 }
             }
         }
-        self.pulled = 0;
-        self.file_records(&mut out);
+        self.extra_pulled = 0;
+        self.emit_history_records(&mut out);
         out.timings = std::mem::take(&mut self.report.timings);
-        out.counted = std::mem::take(&mut self.report.counted);
-        out.excused = std::mem::take(&mut self.report.excused);
-        self.close_books(&mut out);
+        out.totals = std::mem::take(&mut self.report.totals);
+        out.excused_deliveries = std::mem::take(&mut self.report.excused_deliveries);
+        self.emit_changes(&mut out);
         out
     }
 
     /// Announces a change of the row `key`: to be called before it happens. The row leaves the
     /// digest here and comes back, as it is then, when the books are closed.
-    fn touch(&mut self, key: Key) {
-        if self.touched.insert(key) {
-            self.sum = self.sum.wrapping_sub(self.fingerprint(key));
+    fn mark_dirty(&mut self, key: Key) {
+        if self.dirty.insert(key) {
+            self.digest = self.digest.wrapping_sub(self.fingerprint(key));
             if let Key::Attributes(job) = key {
                 self.index_dead_letter(job, false);
             }
@@ -275,9 +275,9 @@ impl Machine {
     }
 
     /// Names every changed row once and brings the digest up to date.
-    fn close_books(&mut self, out: &mut Outcome) {
-        for key in std::mem::take(&mut self.touched) {
-            self.sum = self.sum.wrapping_add(self.fingerprint(key));
+    fn emit_changes(&mut self, out: &mut Outcome) {
+        for key in std::mem::take(&mut self.dirty) {
+            self.digest = self.digest.wrapping_add(self.fingerprint(key));
             if let Key::Attributes(job) = key {
                 self.index_dead_letter(job, true);
             }
@@ -294,7 +294,7 @@ impl Machine {
     }
 
     /// The next number for a burial, a hold or a wait.
-    fn take_sequence(&mut self) -> u64 {
+    fn allocate_sequence(&mut self) -> u64 {
         let sequence = self.meta.next_sequence;
         self.meta.next_sequence = sequence.saturating_add(1);
         sequence
@@ -303,19 +303,20 @@ impl Machine {
 
 /// How many due events may come before the commands of an entry. `is_behind` if the entry before
 /// has left some over.
-fn bound_of(content: &Content, is_behind: bool) -> usize {
+fn timer_budget(content: &EntryContent, has_backlog: bool) -> usize {
     match content {
-        _ if !is_behind => limits::DUE_AT_ONCE_MAX,
-        Content::Batches(batches) => {
+        _ if !has_backlog => limits::TIMERS_PER_ENTRY_MAX,
+        EntryContent::Batches(batches) => {
             let commands = batches
                 .iter()
                 .flat_map(|batch| &batch.items)
                 .fold(0_usize, |sum, item| {
                     sum.saturating_add(item.command.weight())
                 });
-            limits::DUE_PER_BATCHES_MAX.max(commands.saturating_mul(limits::DUE_PER_COMMAND_MAX))
+            limits::BACKLOG_TIMERS_PER_CLIENT_ENTRY
+                .max(commands.saturating_mul(limits::BACKLOG_TIMERS_PER_COMMAND))
         }
-        Content::Leader(_) => limits::DUE_PER_TICK_MAX,
+        EntryContent::Leader(_) => limits::BACKLOG_TIMERS_PER_TICK,
     }
 }
 

@@ -11,8 +11,8 @@ pub struct RoutingTable {
     pub version: u64,
     /// All groups, by their numbers.
     pub groups: Vec<GroupEntry>,
-    names: BTreeMap<String, Rule>,
-    prefixes: BTreeMap<String, Rule>,
+    names: BTreeMap<String, RoutingRule>,
+    prefixes: BTreeMap<String, RoutingRule>,
 }
 
 /// A group and how to find it.
@@ -21,14 +21,14 @@ pub struct GroupEntry {
     /// Its number.
     pub number: GroupId,
     /// The id of the cluster that it is, high half first.
-    pub cluster: [u64; 2],
+    pub cluster_id: [u64; 2],
     /// Peer addresses of its nodes, host:port. Any of them knows the others.
     pub addresses: Vec<String>,
 }
 
 /// Who owns some tubes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rule {
+pub struct RoutingRule {
     /// A tube's name, or the beginning of names and `*`.
     pub pattern: String,
     /// The owner; of several, each tube has one that follows from its name. Empty while the rule is taken
@@ -44,7 +44,7 @@ impl RoutingTable {
     pub fn new(
         version: u64,
         groups: Vec<GroupEntry>,
-        rules: impl IntoIterator<Item = Rule>,
+        rules: impl IntoIterator<Item = RoutingRule>,
     ) -> Self {
         let mut table = Self {
             version,
@@ -61,7 +61,7 @@ impl RoutingTable {
     }
 
     /// All rules: whole names first, each kind in order.
-    pub fn rules(&self) -> impl Iterator<Item = &Rule> {
+    pub fn rules(&self) -> impl Iterator<Item = &RoutingRule> {
         self.names.values().chain(self.prefixes.values())
     }
 
@@ -72,7 +72,7 @@ impl RoutingTable {
 
     /// Who has the jobs of a tube.
     pub fn owner(&self, tube: &TubeName) -> GroupId {
-        let owner = self.matches(tube).find_map(|rule| match &rule.from {
+        let owner = self.matching_rules(tube).find_map(|rule| match &rule.from {
             None => rule.pick(&rule.to, tube),
             Some(from) => rule.pick(from, tube),
         });
@@ -80,9 +80,9 @@ impl RoutingTable {
     }
 
     /// Who takes new jobs of a tube; nobody while it is being placed.
-    pub fn taker(&self, tube: &TubeName) -> Option<GroupId> {
-        match self.matches(tube).next() {
-            Some(Rule { from: Some(_), .. }) => None,
+    pub fn put_target(&self, tube: &TubeName) -> Option<GroupId> {
+        match self.matching_rules(tube).next() {
+            Some(RoutingRule { from: Some(_), .. }) => None,
             Some(rule) => rule.pick(&rule.to, tube),
             None => Some(GroupId(0)),
         }
@@ -91,33 +91,33 @@ impl RoutingTable {
     /// Who will own a tube when all rules hold.
     pub fn next_owner(&self, tube: &TubeName) -> GroupId {
         let owner = self
-            .matches(tube)
+            .matching_rules(tube)
             .find_map(|rule| rule.pick(&rule.to, tube));
         owner.unwrap_or_default()
     }
 
     /// Rules for this tube, the one that counts first: a whole name, then ever shorter beginnings.
-    fn matches<'a>(&'a self, tube: &'a TubeName) -> impl Iterator<Item = &'a Rule> {
+    fn matching_rules<'a>(&'a self, tube: &'a TubeName) -> impl Iterator<Item = &'a RoutingRule> {
         let name = tube.as_str();
         let mut end = Bound::Included(name);
         let prefixes = std::iter::from_fn(move || {
             loop {
                 let mut range = self.prefixes.range::<str, _>((Bound::Unbounded, end));
                 let (prefix, rule) = range.next_back()?;
-                let shared = shared(name, prefix);
-                if shared == prefix.len() {
+                let common_len = common_prefix_len(name, prefix);
+                if common_len == prefix.len() {
                     end = Bound::Excluded(prefix.as_str());
                     return Some(rule);
                 }
                 // What is shorter than both and begins them stands before.
-                end = Bound::Included(name.get(..shared)?);
+                end = Bound::Included(name.get(..common_len)?);
             }
         });
         self.names.get(name).into_iter().chain(prefixes)
     }
 }
 
-impl Rule {
+impl RoutingRule {
     /// The one of `groups` that has this tube: the highest hash of the group and of the name from behind
     /// the prefix to the next dot. So one group more takes few tubes from the others, and `acme.mail`
     /// stays beside `acme.mail-dead`. Never changes, or jobs would be lost to their workers.
@@ -134,9 +134,9 @@ impl Rule {
 }
 
 /// How many bytes two texts begin with alike.
-fn shared(one: &str, other: &str) -> usize {
-    let pairs = one.bytes().zip(other.bytes());
-    pairs.take_while(|(one, other)| one == other).count()
+fn common_prefix_len(left: &str, right: &str) -> usize {
+    let pairs = left.bytes().zip(right.bytes());
+    pairs.take_while(|(left, right)| left == right).count()
 }
 
 /// FNV-1a, mixed at the end.
@@ -153,9 +153,9 @@ fn hash(group: GroupId, text: &str) -> u64 {
 mod tests {
     use super::*;
 
-    fn rule(pattern: &str, to: &[u16], from: Option<&[u16]>) -> Rule {
+    fn rule(pattern: &str, to: &[u16], from: Option<&[u16]>) -> RoutingRule {
         let groups = |list: &[u16]| list.iter().map(|group| GroupId(*group)).collect();
-        Rule {
+        RoutingRule {
             pattern: pattern.to_owned(),
             to: groups(to),
             from: from.map(groups),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_match_counts_and_a_whole_name_before_a_prefix() {
+    fn an_exact_name_wins_and_then_the_longest_prefix() {
         let rules = [
             rule("mail*", &[1], None),
             rule("mail.eu*", &[2], None),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn while_a_tube_is_placed_its_jobs_stay_where_they_are_and_nobody_takes_new_ones() {
+    fn a_pending_rule_keeps_the_old_owner_and_refuses_puts() {
         let rules = [
             rule("*", &[1], None),
             rule("a*", &[2], Some(&[])),
@@ -201,26 +201,28 @@ mod tests {
         ];
         let table = RoutingTable::new(1, Vec::new(), rules);
         let tube = |name: &str| TubeName::parse(name.as_bytes()).unwrap();
-        for (name, now, taker) in [("a", 1, None), ("b", 3, None), ("c", 1, Some(GroupId(1)))] {
-            assert_eq!(owner(&table, name), now, "{name}");
-            assert_eq!(table.taker(&tube(name)), taker, "{name}");
+        for (name, current_owner, put_target) in
+            [("a", 1, None), ("b", 3, None), ("c", 1, Some(GroupId(1)))]
+        {
+            assert_eq!(owner(&table, name), current_owner, "{name}");
+            assert_eq!(table.put_target(&tube(name)), put_target, "{name}");
         }
         assert_eq!(table.next_owner(&tube("a")), GroupId(2));
     }
 
     #[test]
-    fn while_a_rule_is_taken_back_its_tubes_stay_and_will_belong_to_whom_the_others_say() {
+    fn a_rule_that_is_being_removed_keeps_its_owner_until_the_next_rule_applies() {
         let rules = [rule("*", &[1], None), rule("a*", &[], Some(&[2]))];
         let table = RoutingTable::new(1, Vec::new(), rules);
         let tube = TubeName::parse(b"a").unwrap();
         assert_eq!(table.owner(&tube), GroupId(2));
-        assert_eq!(table.taker(&tube), None);
+        assert_eq!(table.put_target(&tube), None);
         assert_eq!(table.next_owner(&tube), GroupId(1));
     }
 
     /// These owners are promises: jobs lie where they were put.
     #[test]
-    fn of_several_groups_a_tube_has_the_same_one_for_ever() {
+    fn hashing_tubes_to_groups_is_stable() {
         let table = |to: &[u16]| RoutingTable::new(1, Vec::new(), [rule("t.*", to, None)]);
         let tubes: Vec<String> = (0..300).map(|tube| format!("t.{tube}.mail")).collect();
         let owners = |to| -> Vec<u16> {
@@ -228,10 +230,17 @@ mod tests {
             tubes.iter().map(|tube| owner(&table, tube)).collect()
         };
         let (two, three) = (owners(&[0, 1]), owners(&[0, 1, 2]));
-        assert_eq!(two[..12], FIRST, "where the first tubes are");
+        assert_eq!(
+            two[..12],
+            EXPECTED_OWNERS,
+            "the owners of the first tubes must not change"
+        );
         let moved = two.iter().zip(&three).filter(|(two, three)| two != three);
         let to: Vec<_> = moved.map(|(_, three)| *three).collect();
-        assert!(to.iter().all(|group| *group == 2), "only to the new one");
+        assert!(
+            to.iter().all(|group| *group == 2),
+            "tubes move only to the new group"
+        );
         assert!((60..140).contains(&to.len()), "{} of 300", to.len());
         assert_eq!(
             owner(&table(&[0, 1]), "t.acme.mail"),
@@ -239,5 +248,5 @@ mod tests {
         );
     }
 
-    const FIRST: [u16; 12] = [1, 1, 0, 1, 0, 0, 0, 0, 0, 0, 1, 0];
+    const EXPECTED_OWNERS: [u16; 12] = [1, 1, 0, 1, 0, 0, 0, 0, 0, 0, 1, 0];
 }

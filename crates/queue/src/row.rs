@@ -1,14 +1,14 @@
 use std::sync::Arc;
 
 use trellis_types::{
-    JobId, NodeId, OriginId, Priority, Run, Seconds, SessionId, Timestamp, TubeName,
+    Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp, TubeName,
 };
 
 use crate::{
     Key, RoutingTable, WorkerInfo, WorkerRow,
     managed::{
-        AttributesRow, CountersRow, DocumentRow, HistoryRow, LaneRow, MemoRow, PullTerms, QueueRow,
-        SegmentRow,
+        AttributesRow, CountersRow, DedupRow, DocumentRow, HistorySegmentRow, MessageGroupRow,
+        PullOptions, QueueRow, TimeSeriesRow,
     },
 };
 
@@ -27,27 +27,27 @@ pub enum Row {
     /// A job.
     Job(JobRow),
     /// A node's origins.
-    Origin(OriginRow),
+    Incarnation(IncarnationRow),
     /// A parked reserve.
-    Wait(WaitRow),
+    BlockedReserve(BlockedReserveRow),
     /// What makes a tube a queue.
     Queue(Box<QueueRow>),
     /// What a queue counts.
     Counters(Box<CountersRow>),
     /// The past of a queue.
-    History(Box<HistoryRow>),
+    TimeSeries(Box<TimeSeriesRow>),
     /// What is special about a message.
     Attributes(Box<AttributesRow>),
     /// The messages of one key.
-    Lane(Box<LaneRow>),
+    MessageGroup(Box<MessageGroupRow>),
     /// A remembered request.
-    Memo(Box<MemoRow>),
+    DedupRecord(Box<DedupRow>),
     /// A small named value.
     Document(Box<DocumentRow>),
     /// Which group owns which tube.
     Routing(Box<RoutingTable>),
     /// A segment of message history.
-    Segment(Box<SegmentRow>),
+    HistorySegment(Box<HistorySegmentRow>),
     /// The worker of a session.
     Worker(WorkerRow),
 }
@@ -88,9 +88,9 @@ pub struct MetaRow {
     /// The first job id given out at level 3; 0 below it.
     pub first_level_3_job: u64,
     /// See [`Setting`](crate::Setting). `None` until the leader sets it.
-    pub archive_bytes_max: Option<u64>,
+    pub history_bytes_max: Option<u64>,
     /// See [`Setting`](crate::Setting). 0 until the leader sets it.
-    pub archive_cluster: u64,
+    pub history_cluster_id: u64,
     /// The periods that do not count toward retention, oldest first: one for each restore. Empty below level 4.
     pub retention_pauses: Vec<RetentionPause>,
 }
@@ -159,7 +159,7 @@ pub struct TubeRow {
     /// Its name, unique among tubes.
     pub name: TubeName,
     /// Origins that have sessions using or watching it, ascending. From level 4, the default origin keeps a paused tube.
-    pub references: Vec<OriginId>,
+    pub references: Vec<IncarnationId>,
     /// Length of the running pause; 0 if none.
     pub pause: Seconds,
     /// When the running pause ends; meaningless without one.
@@ -194,7 +194,7 @@ pub struct JobRow {
     /// Reservations so far: the fencing token of a hold.
     pub reserves: u32,
     /// Those of them that no client was told of.
-    pub unseen: u32,
+    pub undelivered: u32,
     /// TTR expiries so far.
     pub timeouts: u32,
     /// Releases so far.
@@ -232,9 +232,9 @@ pub enum JobState {
         /// Orders the holds of one session.
         sequence: u64,
         /// When it was reserved; 0 below feature level 2.
-        since: Timestamp,
+        reserved_at: Timestamp,
         /// The time that was granted at first; 0 in a plain tube and below feature level 3.
-        length: Seconds,
+        initial_ttr: Seconds,
     },
     /// Laid aside.
     Buried {
@@ -245,11 +245,11 @@ pub enum JobState {
 
 /// What is known of one node's origins. Stays when an origin ends, so that runs never repeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OriginRow {
+pub struct IncarnationRow {
     /// Its key.
     pub node: NodeId,
     /// The highest run ever opened.
-    pub highest_run: Run,
+    pub highest_epoch: Epoch,
     /// Whether that run is open.
     pub open: bool,
     /// The last batch of the open run that was carried out.
@@ -260,7 +260,7 @@ pub struct OriginRow {
 
 /// A parked reserve.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WaitRow {
+pub struct BlockedReserveRow {
     /// Its key.
     pub session: SessionId,
     /// Its place in line.
@@ -268,9 +268,9 @@ pub struct WaitRow {
     /// What it watches. A tube that does not exist (any more) is waited for by name.
     pub tubes: Vec<TubeName>,
     /// When it times out; `None` is never.
-    pub until: Option<Timestamp>,
+    pub timeout_at: Option<Timestamp>,
     /// What it waits for if it is a pull.
-    pub pull: Option<PullTerms>,
+    pub pull: Option<PullOptions>,
 }
 
 impl Row {
@@ -280,17 +280,17 @@ impl Row {
             Self::Meta(_) => Key::Meta,
             Self::Tube(row) => Key::Tube(row.id),
             Self::Job(row) => Key::Job(row.id),
-            Self::Origin(row) => Key::Origin(row.node),
-            Self::Wait(row) => Key::Wait(row.session),
+            Self::Incarnation(row) => Key::Incarnation(row.node),
+            Self::BlockedReserve(row) => Key::BlockedReserve(row.session),
             Self::Queue(row) => Key::Queue(row.tube),
             Self::Counters(row) => Key::Counters(row.tube),
-            Self::History(row) => Key::History(row.tube, row.span),
+            Self::TimeSeries(row) => Key::TimeSeries(row.tube, row.resolution),
             Self::Attributes(row) => Key::Attributes(row.job),
-            Self::Lane(row) => Key::Lane(row.id),
-            Self::Memo(row) => Key::Memo(row.hash),
+            Self::MessageGroup(row) => Key::MessageGroup(row.id),
+            Self::DedupRecord(row) => Key::DedupRecord(row.hash),
             Self::Document(row) => Key::Document(row.id),
             Self::Routing(_) => Key::Routing,
-            Self::Segment(row) => Key::Segment(row.number),
+            Self::HistorySegment(row) => Key::HistorySegment(row.number),
             Self::Worker(row) => Key::Worker(row.session),
         }
     }

@@ -1,4 +1,4 @@
-use trellis_types::{JobId, NodeId, OriginId, Priority, Run, Seconds, SessionId, TubeName};
+use trellis_types::{Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, TubeName};
 
 /// What `stats-job` tells (protocol 7.4); times are relative to the `now` asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,13 +108,13 @@ pub struct MisplacedTube {
 
 /// What is known of a node's origins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OriginView {
+pub struct IncarnationView {
     /// The node.
     pub node: NodeId,
     /// The highest run ever opened.
-    pub highest_run: Run,
+    pub highest_epoch: Epoch,
     /// The open origin, if there is one.
-    pub open: Option<OriginId>,
+    pub open: Option<IncarnationId>,
     /// The last batch of it that was carried out.
     pub last_seq: u64,
     /// Whether its waiters are passed over.

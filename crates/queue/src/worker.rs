@@ -19,7 +19,7 @@ pub struct WorkerInfo {
 
 impl WorkerInfo {
     /// A worker of which only the address is known.
-    pub fn at(protocol: Protocol, address: String) -> Arc<Self> {
+    pub fn from_address(protocol: Protocol, address: String) -> Arc<Self> {
         Arc::new(Self {
             protocol,
             address,

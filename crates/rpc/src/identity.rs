@@ -16,14 +16,14 @@ use tonic::{
 use tower::{Layer, Service};
 use trellis_types::NodeId;
 
-use crate::{Start, Starts, starts::Mistaken};
+use crate::{BootId, PeerBootIds, boot_id::BootIdError};
 
-const CLUSTER: &str = "trellis-cluster";
-const FROM: &str = "trellis-from";
-const TO: &str = "trellis-to";
-const FROM_START: &str = "trellis-from-start";
-const TO_START: &str = "trellis-to-start";
-const REMOVED: &str = "trellis-removed";
+const CLUSTER_KEY: &str = "trellis-cluster";
+const FROM_KEY: &str = "trellis-from";
+const TO_KEY: &str = "trellis-to";
+const FROM_BOOT_ID_KEY: &str = "trellis-from-start";
+const TO_BOOT_ID_KEY: &str = "trellis-to-start";
+const REMOVED_KEY: &str = "trellis-removed";
 
 /// Names one cluster: drawn at random when it is formed. 0 is no cluster.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -71,22 +71,22 @@ pub struct Identity {
 #[derive(Clone, Debug)]
 pub struct SharedIdentity {
     identity: Arc<RwLock<Identity>>,
-    starts: Starts,
-    mistaken: Arc<AtomicBool>,
+    boot_ids: PeerBootIds,
+    saw_foreign_request: Arc<AtomicBool>,
 }
 
 impl SharedIdentity {
     /// Starts as `identity`, and does not say which process of it this is.
     pub fn new(identity: Identity) -> Self {
-        Self::started(identity, Start::UNKNOWN)
+        Self::with_boot_id(identity, BootId::UNKNOWN)
     }
 
     /// Starts as process `start` of `identity`.
-    pub fn started(identity: Identity, start: Start) -> Self {
+    pub fn with_boot_id(identity: Identity, boot_id: BootId) -> Self {
         Self {
             identity: Arc::new(RwLock::new(identity)),
-            starts: Starts::new(start),
-            mistaken: Arc::default(),
+            boot_ids: PeerBootIds::new(boot_id),
+            saw_foreign_request: Arc::default(),
         }
     }
 
@@ -101,17 +101,21 @@ impl SharedIdentity {
     }
 
     /// Whether a node of another cluster took this one for a member of its own.
-    pub fn is_mistaken(&self) -> bool {
-        self.mistaken.load(Ordering::Relaxed)
+    pub fn saw_foreign_request(&self) -> bool {
+        self.saw_foreign_request.load(Ordering::Relaxed)
     }
 
     /// Which process counts as which node.
-    pub fn starts(&self) -> &Starts {
-        &self.starts
+    pub fn boot_ids(&self) -> &PeerBootIds {
+        &self.boot_ids
     }
 
     /// Says in `metadata` that this node asks `to`; nobody in particular for `NodeId(0)`.
-    pub(crate) fn sign(&self, metadata: &mut MetadataMap, to: NodeId) -> Result<(), Status> {
+    pub(crate) fn write_metadata(
+        &self,
+        metadata: &mut MetadataMap,
+        to: NodeId,
+    ) -> Result<(), Status> {
         let identity = self.get();
         let mut insert = |key, value: String| {
             let value = MetadataValue::try_from(value)
@@ -119,19 +123,19 @@ impl SharedIdentity {
             metadata.insert(key, value);
             Ok::<_, Status>(())
         };
-        insert(CLUSTER, identity.cluster.to_string())?;
-        insert(FROM, identity.node.to_string())?;
+        insert(CLUSTER_KEY, identity.cluster.to_string())?;
+        insert(FROM_KEY, identity.node.to_string())?;
         if to != NodeId::default() {
-            insert(TO, to.to_string())?;
+            insert(TO_KEY, to.to_string())?;
         }
         // An older node does not look at them.
-        let starts = [
-            (FROM_START, self.starts.own()),
-            (TO_START, self.starts.of(to)),
+        let boot_ids = [
+            (FROM_BOOT_ID_KEY, self.boot_ids.own()),
+            (TO_BOOT_ID_KEY, self.boot_ids.get(to)),
         ];
-        for (key, start) in starts {
-            if start != Start::UNKNOWN {
-                insert(key, start.to_string())?;
+        for (key, boot_id) in boot_ids {
+            if boot_id != BootId::UNKNOWN {
+                insert(key, boot_id.to_string())?;
             }
         }
         Ok(())
@@ -139,33 +143,33 @@ impl SharedIdentity {
 }
 
 /// Who sent a request; `None` if it does not say.
-pub fn sender(metadata: &MetadataMap) -> Option<NodeId> {
-    node_id(metadata.get(FROM)?.to_str().ok()?)
+pub fn sender_node(metadata: &MetadataMap) -> Option<NodeId> {
+    parse_node_id(metadata.get(FROM_KEY)?.to_str().ok()?)
 }
 
 /// The cluster of who sent a request; `None` if it says none.
 pub fn sender_cluster(metadata: &MetadataMap) -> Option<ClusterId> {
-    let cluster = ClusterId::parse(metadata.get(CLUSTER)?.to_str().ok()?)?;
+    let cluster = ClusterId::parse(metadata.get(CLUSTER_KEY)?.to_str().ok()?)?;
     (cluster != ClusterId::NONE).then_some(cluster)
 }
 
 /// The cluster of a node that refused a request because the caller belongs to another one.
-pub fn other_cluster(status: &Status) -> Option<ClusterId> {
-    ClusterId::parse(status.metadata().get(CLUSTER)?.to_str().ok()?)
+pub fn responder_cluster(status: &Status) -> Option<ClusterId> {
+    ClusterId::parse(status.metadata().get(CLUSTER_KEY)?.to_str().ok()?)
 }
 
 /// Whether a request was refused because its sender was removed from the cluster for ever.
-pub fn is_removed(status: &Status) -> bool {
-    status.metadata().contains_key(REMOVED)
+pub fn is_sender_removed(status: &Status) -> bool {
+    status.metadata().contains_key(REMOVED_KEY)
 }
 
-fn node_id(text: &str) -> Option<NodeId> {
+fn parse_node_id(text: &str) -> Option<NodeId> {
     (text.len() == 16)
         .then(|| u64::from_str_radix(text, 16).ok().map(NodeId))
         .flatten()
 }
 
-type Removed = dyn Fn(NodeId) -> bool + Send + Sync;
+type RemovedPredicate = dyn Fn(NodeId) -> bool + Send + Sync;
 
 /// Refuses requests that are not meant for this node, before any service sees them.
 ///
@@ -177,9 +181,9 @@ type Removed = dyn Fn(NodeId) -> bool + Send + Sync;
 #[derive(Clone)]
 pub struct IdentityGuard {
     identity: SharedIdentity,
-    any_target: &'static [&'static str],
-    any_cluster: &'static [&'static str],
-    removed: Arc<Removed>,
+    any_target_paths: &'static [&'static str],
+    any_cluster_paths: &'static [&'static str],
+    is_removed: Arc<RemovedPredicate>,
 }
 
 impl IdentityGuard {
@@ -188,15 +192,15 @@ impl IdentityGuard {
     /// themselves. `removed` tells whether a node id was removed for ever.
     pub fn new(
         identity: SharedIdentity,
-        any_target: &'static [&'static str],
-        any_cluster: &'static [&'static str],
+        any_target_paths: &'static [&'static str],
+        any_cluster_paths: &'static [&'static str],
         removed: impl Fn(NodeId) -> bool + Send + Sync + 'static,
     ) -> Self {
         Self {
             identity,
-            any_target,
-            any_cluster,
-            removed: Arc::new(removed),
+            any_target_paths,
+            any_cluster_paths,
+            is_removed: Arc::new(removed),
         }
     }
 
@@ -204,59 +208,62 @@ impl IdentityGuard {
         let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let Identity { cluster, node } = self.identity.get();
 
-        let theirs = header(CLUSTER)
+        let sender_cluster_id = header(CLUSTER_KEY)
             .and_then(ClusterId::parse)
             .unwrap_or(ClusterId::NONE);
-        let from = header(FROM).and_then(node_id);
+        let from = header(FROM_KEY).and_then(parse_node_id);
         // A cluster that took another one's place has removed all nodes of that, and the other may live.
-        let is_ours = theirs == cluster || theirs == ClusterId::NONE;
-        if is_ours && from.is_some_and(|from| (self.removed)(from)) {
+        let is_same_or_unbound =
+            sender_cluster_id == cluster || sender_cluster_id == ClusterId::NONE;
+        if is_same_or_unbound && from.is_some_and(|from| (self.is_removed)(from)) {
             let mut status = Status::permission_denied(
                 "this node was removed from the cluster and can only join as a new one",
             );
             status
                 .metadata_mut()
-                .insert(REMOVED, MetadataValue::from_static("1"));
+                .insert(REMOVED_KEY, MetadataValue::from_static("1"));
             return Err(status);
         }
 
-        let any_cluster = self.any_cluster.contains(&path);
-        if !any_cluster && (theirs != cluster || cluster == ClusterId::NONE) {
-            self.identity.mistaken.store(true, Ordering::Relaxed);
+        let is_cluster_exempt = self.any_cluster_paths.contains(&path);
+        if !is_cluster_exempt && (sender_cluster_id != cluster || cluster == ClusterId::NONE) {
+            self.identity
+                .saw_foreign_request
+                .store(true, Ordering::Relaxed);
             let mut status = Status::failed_precondition(format!(
-                "this node belongs to cluster {cluster}, the caller to cluster {theirs}"
+                "this node belongs to cluster {cluster}, the caller to cluster {sender_cluster_id}"
             ));
             if let Ok(value) = MetadataValue::try_from(cluster.to_string()) {
-                status.metadata_mut().insert(CLUSTER, value);
+                status.metadata_mut().insert(CLUSTER_KEY, value);
             }
             return Err(status);
         }
 
-        let to = header(TO).and_then(node_id);
-        if !any_cluster && !self.any_target.contains(&path) && to != Some(node) {
-            let asked = to.unwrap_or_default();
+        let to = header(TO_KEY).and_then(parse_node_id);
+        if !is_cluster_exempt && !self.any_target_paths.contains(&path) && to != Some(node) {
+            let target = to.unwrap_or_default();
             return Err(Status::not_found(format!(
-                "the request is for node {asked}, but this is node {node}"
+                "the request is for node {target}, but this is node {node}"
             )));
         }
 
-        let start = |name| header(name).and_then(Start::parse).unwrap_or_default();
-        let Some(from) = from.filter(|_| !any_cluster) else {
+        let header_boot_id = |name| header(name).and_then(BootId::parse).unwrap_or_default();
+        let Some(from) = from.filter(|_| !is_cluster_exempt) else {
             return Ok(());
         };
         // A request for anybody may have been meant for somebody else.
-        let meant_for = match to == Some(node) {
-            true => start(TO_START),
-            false => Start::UNKNOWN,
+        let expected_boot_id = match to == Some(node) {
+            true => header_boot_id(TO_BOOT_ID_KEY),
+            false => BootId::UNKNOWN,
         };
-        let starts = self.identity.starts();
-        match starts.check(from, start(FROM_START), meant_for) {
+        let boot_ids = self.identity.boot_ids();
+        match boot_ids.check(from, header_boot_id(FROM_BOOT_ID_KEY), expected_boot_id) {
             Ok(()) => Ok(()),
-            Err(Mistaken::Sender) => Err(Status::failed_precondition(format!(
+            Err(BootIdError::WrongSender) => Err(Status::failed_precondition(format!(
                 "another process is registered as node {from}"
             ))),
             // The sender is about to hear who this is, and may try again at once.
-            Err(Mistaken::Receiver) => Err(Status::aborted(format!(
+            Err(BootIdError::WrongReceiver) => Err(Status::aborted(format!(
                 "this is another process of node {node}"
             ))),
         }
@@ -264,10 +271,10 @@ impl IdentityGuard {
 }
 
 impl<S> Layer<S> for IdentityGuard {
-    type Service = Guarded<S>;
+    type Service = GuardedService<S>;
 
-    fn layer(&self, inner: S) -> Guarded<S> {
-        Guarded {
+    fn layer(&self, inner: S) -> GuardedService<S> {
+        GuardedService {
             guard: self.clone(),
             inner,
         }
@@ -276,12 +283,12 @@ impl<S> Layer<S> for IdentityGuard {
 
 /// A service behind an [`IdentityGuard`].
 #[derive(Clone)]
-pub struct Guarded<S> {
+pub struct GuardedService<S> {
     guard: IdentityGuard,
     inner: S,
 }
 
-impl<S, B, R> Service<http::Request<B>> for Guarded<S>
+impl<S, B, R> Service<http::Request<B>> for GuardedService<S>
 where
     S: Service<http::Request<B>, Response = http::Response<R>>,
     R: Default,
@@ -308,110 +315,131 @@ mod tests {
 
     use super::*;
 
-    const ME: Identity = Identity {
+    const LOCAL: Identity = Identity {
         cluster: ClusterId(5),
         node: NodeId(1),
     };
 
     fn guard() -> IdentityGuard {
-        IdentityGuard::new(SharedIdentity::new(ME), &["/Hello"], &["/Bind"], |node| {
-            node == NodeId(666)
-        })
+        IdentityGuard::new(
+            SharedIdentity::new(LOCAL),
+            &["/Hello"],
+            &["/Bind"],
+            |node| node == NodeId(666),
+        )
     }
 
     /// The headers that node `from` of `cluster` sends to `to`.
-    fn signed(cluster: u128, from: u64, to: u64) -> http::HeaderMap {
+    fn headers_for(cluster: u128, from: u64, to: u64) -> http::HeaderMap {
         let identity = Identity {
             cluster: ClusterId(cluster),
             node: NodeId(from),
         };
         let mut metadata = MetadataMap::new();
         SharedIdentity::new(identity)
-            .sign(&mut metadata, NodeId(to))
-            .expect("hexadecimal");
+            .write_metadata(&mut metadata, NodeId(to))
+            .expect("the IDs are valid metadata");
         metadata.into_headers()
     }
 
     #[test]
     fn a_request_for_this_node_passes() {
-        assert!(guard().check("/Vote", &signed(5, 2, 1)).is_ok());
+        assert!(guard().check("/Vote", &headers_for(5, 2, 1)).is_ok());
     }
 
     #[test]
-    fn a_request_of_another_cluster_learns_both_ids() {
+    fn a_request_from_another_cluster_is_rejected_with_both_ids() {
         let guard = guard();
-        assert!(!guard.identity.is_mistaken());
-        let refused = guard.check("/Vote", &signed(6, 2, 1)).expect_err("refused");
-        assert_eq!(refused.code(), Code::FailedPrecondition);
-        assert_eq!(other_cluster(&refused), Some(ClusterId(5)));
-        assert!(refused.message().contains(&ClusterId(6).to_string()));
-        assert!(guard.identity.is_mistaken());
-        assert!(guard.check("/Bind", &signed(6, 2, 1)).is_ok());
+        assert!(!guard.identity.saw_foreign_request());
+        let status = guard
+            .check("/Vote", &headers_for(6, 2, 1))
+            .expect_err("refused");
+        assert_eq!(status.code(), Code::FailedPrecondition);
+        assert_eq!(responder_cluster(&status), Some(ClusterId(5)));
+        assert!(status.message().contains(&ClusterId(6).to_string()));
+        assert!(guard.identity.saw_foreign_request());
+        assert!(guard.check("/Bind", &headers_for(6, 2, 1)).is_ok());
     }
 
     #[test]
-    fn a_replacement_behind_a_dead_nodes_name_does_not_answer_for_it() {
-        let refused = guard()
-            .check("/Vote", &signed(5, 2, 9))
+    fn a_request_for_another_node_id_is_rejected() {
+        let status = guard()
+            .check("/Vote", &headers_for(5, 2, 9))
             .expect_err("refused");
-        assert_eq!(refused.code(), Code::NotFound);
-        let refused = guard()
-            .check("/Vote", &signed(5, 2, 0))
+        assert_eq!(status.code(), Code::NotFound);
+        let status = guard()
+            .check("/Vote", &headers_for(5, 2, 0))
             .expect_err("refused");
-        assert_eq!(refused.code(), Code::NotFound);
-        assert!(guard().check("/Hello", &signed(5, 2, 9)).is_ok());
-        assert!(guard().check("/Hello", &signed(5, 2, 0)).is_ok());
+        assert_eq!(status.code(), Code::NotFound);
+        assert!(guard().check("/Hello", &headers_for(5, 2, 9)).is_ok());
+        assert!(guard().check("/Hello", &headers_for(5, 2, 0)).is_ok());
     }
 
     #[test]
-    fn a_removed_node_is_told_so() {
-        let refused = guard()
-            .check("/Hello", &signed(5, 666, 1))
+    fn a_request_from_a_removed_node_is_rejected() {
+        let status = guard()
+            .check("/Hello", &headers_for(5, 666, 1))
             .expect_err("refused");
-        assert!(is_removed(&refused));
-        assert!(guard().check("/Bind", &signed(6, 666, 1)).is_ok());
+        assert!(is_sender_removed(&status));
+        assert!(guard().check("/Bind", &headers_for(6, 666, 1)).is_ok());
     }
 
     /// What process `start` of node 2 sends to node 1, which it takes for process `to`.
-    fn signed_by(start: u64, to: u64) -> http::HeaderMap {
+    fn headers_with_boot_ids(boot_id: u64, to: u64) -> http::HeaderMap {
         let identity = Identity {
             node: NodeId(2),
-            ..ME
+            ..LOCAL
         };
-        let two = SharedIdentity::started(identity, Start(start));
-        two.starts().admit(ME.node, Start(to));
+        let node_two = SharedIdentity::with_boot_id(identity, BootId(boot_id));
+        node_two.boot_ids().accept(LOCAL.node, BootId(to));
         let mut metadata = MetadataMap::new();
-        two.sign(&mut metadata, ME.node).expect("hexadecimal");
+        node_two
+            .write_metadata(&mut metadata, LOCAL.node)
+            .expect("the IDs are valid metadata");
         metadata.into_headers()
     }
 
     #[test]
-    fn of_two_processes_under_one_id_the_first_counts_until_somebody_has_looked() {
+    fn the_first_boot_id_of_a_node_is_accepted_until_it_is_replaced() {
         let guard = IdentityGuard::new(
-            SharedIdentity::started(ME, Start(11)),
+            SharedIdentity::with_boot_id(LOCAL, BootId(11)),
             &[],
             &["/Hello"],
             |_| false,
         );
-        let passes = |start, to| guard.check("/Vote", &signed_by(start, to)).is_ok();
+        let passes = |boot_id, to| {
+            guard
+                .check("/Vote", &headers_with_boot_ids(boot_id, to))
+                .is_ok()
+        };
         assert!(passes(21, 11));
-        assert!(!passes(22, 11), "a copy");
-        assert!(!passes(21, 12), "meant for a copy of this node");
-        assert!(passes(0, 0), "an older version does not say");
+        assert!(!passes(22, 11), "a duplicate of node 2 is rejected");
+        assert!(
+            !passes(21, 12),
+            "the request is meant for a duplicate of this node"
+        );
+        assert!(passes(0, 0), "an older version sends no boot IDs");
         assert!(
             passes(21, 0),
-            "nor does one that has not heard this node yet"
+            "the sender may not know this node's boot ID yet"
         );
-        assert!(guard.check("/Hello", &signed_by(22, 11)).is_ok());
+        assert!(
+            guard
+                .check("/Hello", &headers_with_boot_ids(22, 11))
+                .is_ok()
+        );
 
-        guard.identity.starts().admit(NodeId(2), Start(22));
-        assert!(passes(22, 11) && !passes(21, 11), "the first one is gone");
+        guard.identity.boot_ids().accept(NodeId(2), BootId(22));
+        assert!(
+            passes(22, 11) && !passes(21, 11),
+            "the second process has replaced the first"
+        );
     }
 
     #[test]
-    fn an_unbound_node_belongs_to_no_cluster_not_even_to_none() {
+    fn an_unbound_node_rejects_a_request_from_another_unbound_node() {
         let guard = guard();
         guard.identity.set_cluster(ClusterId::NONE);
-        assert!(guard.check("/Vote", &signed(0, 2, 1)).is_err());
+        assert!(guard.check("/Vote", &headers_for(0, 2, 1)).is_err());
     }
 }

@@ -4,22 +4,22 @@
 //! This crate has no job or Raft logic and reads no clock or disk. Its formats are protobuf with numbered fields, so
 //! they do not depend on Rust types. See design 2, 5, 12.
 
+mod boot_id;
+mod channels;
+pub mod codec;
+mod dns;
 mod identity;
-mod names;
 mod network;
-mod peers;
-pub mod queue;
-mod secured;
-mod starts;
+mod tls;
 
+pub use boot_id::{BootId, PeerBootIds};
+pub use channels::{ChannelKind, PeerChannel, Peers, Reachability, server_builder};
 pub use identity::{
-    ClusterId, Identity, IdentityGuard, SharedIdentity, is_removed, other_cluster, sender,
-    sender_cluster,
+    ClusterId, Identity, IdentityGuard, SharedIdentity, is_sender_removed, responder_cluster,
+    sender_cluster, sender_node,
 };
-pub use network::{Incoming, Network, PeerStream, Tcp};
-pub use peers::{Lane, PeerChannel, Peers, Reach, server};
-pub use secured::{Secured, Security};
-pub use starts::{Start, Starts};
+pub use network::{Incoming, Network, PeerStream, TcpNetwork};
+pub use tls::{TlsNetwork, TlsStatus};
 
 /// Messages, clients and servers as generated from `proto/trellis/*.proto`; the documentation
 /// stands there.
@@ -29,4 +29,4 @@ pub mod pb {
 }
 
 /// Largest message between nodes, in bytes: one body of the largest kind in one entry, twice over.
-pub const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
+pub const GRPC_MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;

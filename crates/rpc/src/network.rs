@@ -20,7 +20,7 @@ use tonic::transport::server::{Connected, TcpIncoming};
 use trellis_tls::RateLimitedLog;
 use trellis_types::AllowList;
 
-use crate::{Security, names::Names};
+use crate::{TlsStatus, dns::DnsCache};
 
 /// How long a connection may take to come up, once it is known where to.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,81 +48,81 @@ pub trait Network: Send + Sync + 'static {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>>;
 
     /// How connections are protected.
-    fn security(&self) -> Security {
-        Security::default()
+    fn tls_status(&self) -> TlsStatus {
+        TlsStatus::default()
     }
 }
 
 /// The network of the operating system. Clones share what they know of names.
 #[derive(Clone, Debug, Default)]
-pub struct Tcp {
-    names: Names,
+pub struct TcpNetwork {
+    dns: DnsCache,
     allow: AllowList,
 }
 
-impl Tcp {
+impl TcpNetwork {
     /// One that takes connections only from there; others are closed before a byte is read.
-    pub fn allowing(allow: AllowList) -> Self {
+    pub fn with_allow_list(allow: AllowList) -> Self {
         Self {
-            names: Names::default(),
+            dns: DnsCache::default(),
             allow,
         }
     }
 }
 
-impl Tcp {
+impl TcpNetwork {
     /// See [`Network::connect`].
-    pub(crate) async fn stream(&self, address: &str) -> io::Result<TcpStream> {
-        let addresses = self.names.addresses(address).await?;
+    pub(crate) async fn connect_tcp(&self, address: &str) -> io::Result<TcpStream> {
+        let addresses = self.dns.resolve(address).await?;
         timeout(CONNECT_TIMEOUT, connect_to_any(addresses))
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Connections as they come in, from where they may.
-    pub(crate) async fn port(
+    pub(crate) async fn listen_tcp(
         &self,
         address: SocketAddr,
     ) -> io::Result<BoxStream<'static, io::Result<TcpStream>>> {
         let allow = self.allow.clone();
-        let port = TcpListener::bind(address).await?;
-        let incoming = TcpIncoming::from(port).with_nodelay(Some(true));
-        let refusals = RateLimitedLog::new("refusing connections to the peer port");
+        let listener = TcpListener::bind(address).await?;
+        let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+        let refusal_log = RateLimitedLog::new("refusing connections to the peer port");
         let incoming = incoming.filter(move |stream| {
-            let admitted = stream
+            let allowed = stream
                 .as_ref()
-                .map_or(true, |stream| admits(&allow, stream, &refusals));
-            std::future::ready(admitted)
+                .map_or(true, |stream| is_allowed(&allow, stream, &refusal_log));
+            std::future::ready(allowed)
         });
         Ok(incoming.boxed())
     }
 }
 
-impl Network for Tcp {
+impl Network for TcpNetwork {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<PeerStream>> {
         let (this, address) = (self.clone(), address.to_owned());
-        async move { this.stream(&address).await.map(PeerStream::new) }.boxed()
+        async move { this.connect_tcp(&address).await.map(PeerStream::new) }.boxed()
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>> {
         let this = self.clone();
         async move {
-            let port = this.port(address).await?;
-            Ok(port.map(|stream| stream.map(PeerStream::new)).boxed())
+            let incoming = this.listen_tcp(address).await?;
+            Ok(incoming.map(|stream| stream.map(PeerStream::new)).boxed())
         }
         .boxed()
     }
 }
 
 /// Whether `stream` comes from an address that may connect.
-fn admits(allow: &AllowList, stream: &TcpStream, refusals: &RateLimitedLog) -> bool {
+fn is_allowed(allow: &AllowList, stream: &TcpStream, refusal_log: &RateLimitedLog) -> bool {
     // Gone already, if it has none.
     let address = stream.peer_addr().map(|address| address.ip());
-    let admits = address.as_ref().is_ok_and(|address| allow.allows(*address));
-    if let (Ok(address), false) = (address, admits) {
-        refusals.note(&format_args!("{address} is not in peer_allow"));
+    let allowed = address.as_ref().is_ok_and(|address| allow.allows(*address));
+    if let (Ok(address), false) = (address, allowed) {
+        refusal_log.record(&format_args!("{address} is not in peer_allow"));
     }
-    admits
+    allowed
 }
 
 /// Takes the first of a name's addresses that answers. All are tried at once: one that is silent,

@@ -18,7 +18,7 @@ use trellis_types::TubeName;
 use crate::{auth::access::Caller, context::Context, routing::link::problem_of};
 
 /// The number of characters to which client-supplied text is cut.
-const TEXT_MAX: usize = 1_000;
+const TEXT_CHARS_MAX: usize = 1_000;
 /// The number of message IDs that are logged.
 const IDS_MAX: usize = 20;
 
@@ -59,7 +59,7 @@ impl<'a> AuditEntry<'a> {
     }
 
     /// Starts the entry of an API request, if that is an administrative change.
-    pub(crate) fn of_request(
+    pub(crate) fn for_request(
         cx: &Context<'a>,
         id: OperationId,
         route: &Route,
@@ -77,12 +77,12 @@ impl<'a> AuditEntry<'a> {
         }
         // A client may pass a whole token instead of its ID.
         let path = cx.raw.path();
-        let shown = match id {
+        let logged_path = match id {
             OperationId::DeleteToken => path.rsplit_once('_').map_or(path, |(public, _)| public),
             _ => path,
         };
-        let mut entry = Self::new(cx.caller, format_args!("{} {shown}", cx.raw.method));
-        entry.change = describe(id, &cx.raw.body).map(|text| one_line(&text));
+        let mut entry = Self::new(cx.caller, format_args!("{} {logged_path}", cx.raw.method));
+        entry.change = describe_change(id, &cx.raw.body).map(|text| one_line(&text));
         if id == OperationId::DeleteQueue {
             entry.messages = <TubeName as PathParams>::decode(params)
                 .ok()
@@ -92,7 +92,7 @@ impl<'a> AuditEntry<'a> {
     }
 
     /// Writes the line of an API request.
-    pub(crate) fn respond(mut self, id: OperationId, response: &RawResponse) {
+    pub(crate) fn finish_response(mut self, id: OperationId, response: &RawResponse) {
         let messages = self.messages;
         match problem_of(response) {
             // Each group is asked for a schedule until one has it.
@@ -127,14 +127,14 @@ impl Drop for AuditEntry<'_> {
 
 fn one_line(text: &str) -> String {
     text.chars()
-        .filter(|letter| !letter.is_control())
-        .take(TEXT_MAX)
+        .filter(|character| !character.is_control())
+        .take(TEXT_CHARS_MAX)
         .collect()
 }
 
 /// The part of a request that says what is to change, as JSON. Consumers and schedules have secrets, URLs and message
 /// bodies, so only their kind and timing are logged. Unknown fields may be misplaced secrets.
-fn describe(id: OperationId, body: &[u8]) -> Option<String> {
+fn describe_change(id: OperationId, body: &[u8]) -> Option<String> {
     let fields: &[&str] = match id {
         OperationId::PutQueue | OperationId::PatchQueue => {
             parse_json::<ChangedSettings>(body).map(|_| &[]).ok()?
@@ -166,7 +166,7 @@ fn count_changed(id: OperationId, response: &[u8]) -> Option<u64> {
             let sent = parse_json::<SentMessages>(response).ok()?.messages;
             Some(
                 sent.iter()
-                    .filter(|it| it.status == SendStatus::New)
+                    .filter(|message| message.status == SendStatus::New)
                     .count() as u64,
             )
         }

@@ -41,15 +41,15 @@ impl Capacity {
 
     /// The limits for a node with this much memory. A request is copied several times on its way into the log.
     pub fn for_memory(bytes: u64) -> Self {
-        let part = |unit: u64, min: u64, max: u64| {
+        let scaled = |unit: u64, min: u64, max: u64| {
             usize::try_from((bytes / unit).clamp(min, max)).unwrap_or(usize::MAX)
         };
-        let most = limits::API_CONNECTIONS_MAX as u64;
+        let connections_max = limits::API_CONNECTIONS_MAX as u64;
         Self {
-            share_bytes: part(128, 2 * MIB, 64 * MIB),
-            waits: part(128 * KIB, 256, most),
+            share_bytes: scaled(128, 2 * MIB, 64 * MIB),
+            waits: scaled(128 * KIB, 256, connections_max),
             // A busy connection holds about 45 KiB outside the budgets, and jobs may use most of the memory.
-            connections: part(512 * KIB, 256, most),
+            connections: scaled(512 * KIB, 256, connections_max),
         }
     }
 }
@@ -87,28 +87,28 @@ impl Budget {
 
     /// Takes units if they are free now. More than a share counts as one share.
     pub fn try_reserve(&self, owner: &str, units: usize) -> Option<Permit> {
-        let units = self.clamp(units);
-        let own = self.share_of(owner).try_acquire_many_owned(units).ok()?;
-        let common = Arc::clone(&self.pool).try_acquire_many_owned(units).ok()?;
-        Some(Permit(Some([own, common])))
+        let units = self.clamp_to_share(units);
+        let owner_permit = self.share_of(owner).try_acquire_many_owned(units).ok()?;
+        let pool_permit = Arc::clone(&self.pool).try_acquire_many_owned(units).ok()?;
+        Some(Permit(Some([owner_permit, pool_permit])))
     }
 
     /// As [`Self::try_reserve`], but waits up to `limit`.
     pub async fn reserve(&self, owner: &str, units: usize, limit: Duration) -> Option<Permit> {
-        let (units, share) = (self.clamp(units), self.share_of(owner));
+        let (units, share) = (self.clamp_to_share(units), self.share_of(owner));
         // The share comes first, so that an owner's excess never queues ahead of other owners.
         let reserved = async {
-            let own = share.acquire_many_owned(units).await.ok()?;
-            let common = Arc::clone(&self.pool)
+            let owner_permit = share.acquire_many_owned(units).await.ok()?;
+            let pool_permit = Arc::clone(&self.pool)
                 .acquire_many_owned(units)
                 .await
                 .ok()?;
-            Some(Permit(Some([own, common])))
+            Some(Permit(Some([owner_permit, pool_permit])))
         };
         timeout(limit, reserved).await.ok()?
     }
 
-    fn clamp(&self, units: usize) -> u32 {
+    fn clamp_to_share(&self, units: usize) -> u32 {
         u32::try_from(units).unwrap_or(u32::MAX).min(self.share)
     }
 

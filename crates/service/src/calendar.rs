@@ -16,10 +16,10 @@ impl Calendar {
     pub fn at(now: Timestamp) -> Self {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH);
         let wall = wall.map_or(0, |since| i128::try_from(since.as_millis()).unwrap_or(0));
-        Self::between(now, wall)
+        Self::from_clocks(now, wall)
     }
 
-    fn between(now: Timestamp, wall_ms: i128) -> Self {
+    fn from_clocks(now: Timestamp, wall_ms: i128) -> Self {
         let offset = wall_ms - i128::from(now.0);
         Self {
             offset_ms: offset / 1_000 * 1_000,
@@ -32,24 +32,24 @@ impl Calendar {
     }
 
     /// Formats a timestamp, such as `2027-01-04T10:00:00.12Z`.
-    pub(crate) fn text(self, at: Timestamp) -> String {
-        text((i128::from(at.0) + self.offset_ms) * 1_000_000)
+    pub(crate) fn format(self, at: Timestamp) -> String {
+        format_nanos((i128::from(at.0) + self.offset_ms) * 1_000_000)
     }
 }
 
 /// Formats days since 1970, such as `2027-01-04`.
-pub(crate) fn day(number: u64) -> String {
-    let mut text = text(i128::from(number) * 86_400_000_000_000);
+pub(crate) fn format_day(number: u64) -> String {
+    let mut text = format_nanos(i128::from(number) * 86_400_000_000_000);
     text.truncate(10);
     text
 }
 
 /// Formats seconds since 1970, such as `2027-01-04T10:00:00Z`.
-pub(crate) fn second(at: i64) -> String {
-    text(i128::from(at) * 1_000_000_000)
+pub(crate) fn format_seconds(at: i64) -> String {
+    format_nanos(i128::from(at) * 1_000_000_000)
 }
 
-fn text(ns: i128) -> String {
+fn format_nanos(ns: i128) -> String {
     jiff::Timestamp::from_nanosecond(ns)
         .unwrap_or_default()
         .to_string()
@@ -63,14 +63,15 @@ mod tests {
     fn formatting_is_stable_over_time() {
         let sent = Timestamp(1_798_797_600_120);
         let wall = 1_798_797_700_000;
-        let earlier = Calendar::between(Timestamp(1_798_797_700_000), wall).text(sent);
-        let later = Calendar::between(Timestamp(1_798_797_800_000), wall + 100_007).text(sent);
+        let earlier = Calendar::from_clocks(Timestamp(1_798_797_700_000), wall).format(sent);
+        let later =
+            Calendar::from_clocks(Timestamp(1_798_797_800_000), wall + 100_007).format(sent);
         assert_eq!(
             (&*earlier, &*later),
             ("2027-01-01T10:00:00.12Z", "2027-01-01T10:00:00.12Z")
         );
-        let off = Calendar::between(Timestamp(1_798_797_700_000), wall + 3_600_007);
-        assert_eq!(off.text(sent), "2027-01-01T11:00:00.12Z");
-        assert_eq!(day(20_819), "2027-01-01");
+        let off = Calendar::from_clocks(Timestamp(1_798_797_700_000), wall + 3_600_007);
+        assert_eq!(off.format(sent), "2027-01-01T11:00:00.12Z");
+        assert_eq!(format_day(20_819), "2027-01-01");
     }
 }

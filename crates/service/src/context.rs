@@ -21,25 +21,25 @@ pub(crate) struct Context<'a> {
 
 impl Context<'_> {
     /// Sends the same request to the other groups, unless it came from one of them.
-    pub(crate) async fn each_other_group<T: DeserializeOwned>(
+    pub(crate) async fn query_each_group<T: DeserializeOwned>(
         &self,
         timeout: Duration,
     ) -> Vec<(GroupId, Option<T>)> {
         match self.local.node() {
             Ok(node) if !self.caller.is_forwarded() => {
-                query_other_groups(node.members(), self.caller, self.raw, timeout).await
+                query_other_groups(node.cluster(), self.caller, self.raw, timeout).await
             }
             _ => Vec::new(),
         }
     }
 
     /// As [`Self::each_other_group`]. Returns the responses, and the groups that did not respond.
-    pub(crate) async fn other_groups<T: DeserializeOwned>(
+    pub(crate) async fn query_other_groups<T: DeserializeOwned>(
         &self,
         timeout: Duration,
     ) -> (Vec<T>, Vec<GroupId>) {
         let (mut responses, mut unreachable) = (Vec::new(), Vec::new());
-        for (group, response) in self.each_other_group(timeout).await {
+        for (group, response) in self.query_each_group(timeout).await {
             match response {
                 Some(response) => responses.push(response),
                 None => unreachable.push(group),

@@ -12,7 +12,7 @@ pub(crate) fn request_id(
     cx: &Context<'_>,
     kind: &str,
     content: &[u8],
-) -> Result<Option<managed::Request>, Problem> {
+) -> Result<Option<managed::IdempotencyKey>, Problem> {
     let Some(header) = cx.raw.headers.get(IDEMPOTENCY_KEY) else {
         return Ok(None);
     };
@@ -23,13 +23,13 @@ pub(crate) fn request_id(
         );
         Problem::malformed("Idempotency-Key", detail)
     })?;
-    let scoped = cx
+    let scoped_hash = cx
         .caller
         .identity()
         .map(|caller| hash(kind, &[caller.as_bytes(), &key].join(&0)));
-    Ok(Some(managed::Request {
+    Ok(Some(managed::IdempotencyKey {
         hash: hash(kind, header.as_bytes()),
-        scoped,
+        scoped_hash,
         fingerprint: hash("content", content)[0],
     }))
 }
@@ -67,7 +67,7 @@ pub(crate) fn lenient_request_id(
     cx: &Context<'_>,
     kind: &str,
     resource: &str,
-) -> Option<managed::Request> {
+) -> Option<managed::IdempotencyKey> {
     let raw = cx.raw;
     let key = raw
         .headers
@@ -76,9 +76,9 @@ pub(crate) fn lenient_request_id(
     let identity = [key.as_bytes(), resource.as_bytes(), &raw.body].join(&0);
     // An older node would not recognize the retry of a request with a scoped key.
     let caller = cx.caller.identity().filter(|_| cx.local.at_level(LEVEL_4));
-    Some(managed::Request {
+    Some(managed::IdempotencyKey {
         hash: hash(kind, &identity),
-        scoped: caller.map(|caller| hash(kind, &[caller.as_bytes(), &identity].join(&0))),
+        scoped_hash: caller.map(|caller| hash(kind, &[caller.as_bytes(), &identity].join(&0))),
         fingerprint: 0,
     })
 }

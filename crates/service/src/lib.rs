@@ -26,7 +26,7 @@ mod worker;
 
 pub use audit::AuditEntry;
 pub use auth::{
-    access::{AccessControl, Caller, Denied, TokenPolicy},
+    access::{AccessControl, Caller, PermissionError, TokenPolicy},
     authenticator::{Authenticator, VERIFY_INTERVAL},
     permissions::{Permission, Permissions},
     token_file::{AccessFile, GeneratedToken},
@@ -39,7 +39,7 @@ pub use local::{LocalQueues, StateView};
 pub use messages::{
     bulk::{act_on_selection, purge_queue},
     leases::{LeaseGuard, check_consumer, recheck_consumer, settle},
-    pull::{Leased, LeasedMessage, lease},
+    pull::{LeasedMessage, PullResult, pull_leases},
     render::read_body,
     selections::Selection,
 };
@@ -56,5 +56,5 @@ pub use worker::{
     auth::WorkerAuth,
     batch::pull_until,
     shutdown::{OpenSession, wait_for_sessions},
-    transport::{Incoming, PING_INTERVAL, SEND_TIMEOUT, WorkerTransport},
+    transport::{PING_INTERVAL, SEND_TIMEOUT, WorkerEvent, WorkerTransport},
 };

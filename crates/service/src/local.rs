@@ -16,12 +16,13 @@ use tokio::{
 };
 use trellis_api::{Code, Problem};
 use trellis_node::{
-    ArchiveReader, Core, DoorState, ManagedCommand, Node, Owed, PauseTube, Unanswered, Worker,
+    DataPlane, ManagedCommand, MessageHistory, Node, PauseTube, PinnedBody, ServingState,
+    SubmitError, Worker,
 };
 use trellis_push::Push;
 use trellis_queue::{
     Command, Machine, RoutingTable,
-    managed::{DocumentKind, MessageView, Pull, QueueView, ReplaceDocument},
+    managed::{DocumentKind, MessageView, PullCommand, QueueView, ReplaceDocument},
 };
 use trellis_types::{GroupId, Seconds, Timestamp, TubeName, limits};
 
@@ -54,7 +55,7 @@ struct Shared {
     history_reads: Arc<Semaphore>,
     price_per_million: Option<f64>,
     /// When the latest shared catch-up began.
-    caught_up: Mutex<Option<Instant>>,
+    last_catch_up: Mutex<Option<Instant>>,
 }
 
 /// A consistent view of the replicated state.
@@ -63,14 +64,14 @@ pub struct StateView<'a> {
     pub machine: &'a Machine,
     /// The cluster time.
     pub now: Timestamp,
-    core: &'a Core,
+    data_plane: &'a DataPlane,
 }
 
 impl StateView<'_> {
     /// A handle that keeps the body readable after the message is deleted.
-    pub(crate) fn body(&self, message: &MessageView) -> Owed {
-        self.core
-            .body(message.job, message.body_bytes)
+    pub(crate) fn body(&self, message: &MessageView) -> PinnedBody {
+        self.data_plane
+            .pin_body(message.job, message.body_bytes)
             .without_trailer(message.trailer_bytes)
     }
 }
@@ -94,7 +95,7 @@ impl LocalQueues {
             // One token often serves all workers, so a client may use most of them.
             connections: Budget::new(capacity.connections - capacity.connections / 8),
             history_reads: Arc::new(Semaphore::new(HISTORY_READS_MAX)),
-            caught_up: Mutex::default(),
+            last_catch_up: Mutex::default(),
         }))
     }
 
@@ -110,7 +111,7 @@ impl LocalQueues {
 
     /// This group and the routing table; `None` if there is only one group.
     pub(crate) fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
-        self.0.node.get()?.members().routing()
+        self.0.node.get()?.cluster().routing()
     }
 
     /// Whether there is more than one group.
@@ -127,31 +128,32 @@ impl LocalQueues {
     pub async fn execute<C: ManagedCommand>(&self, command: C) -> Result<C::Reply, Problem> {
         let (node, command) = (self.node()?, command.into_command());
         self.require_level(node, &command).await?;
-        C::result(node.core().ask(command).await).map_err(command_problem)
+        C::result(node.data_plane().submit(command).await).map_err(command_problem)
     }
 
     /// Opens a session for `pull`. The messages that it holds return when it is dropped.
-    pub async fn worker(&self, pull: &Pull) -> Result<Worker, Problem> {
+    pub async fn open_worker(&self, pull: &PullCommand) -> Result<Worker, Problem> {
         let node = self.node()?;
         self.require_level(node, &pull.clone().into_command())
             .await?;
-        node.core()
+        node.data_plane()
             .worker()
-            .map_err(|refused| command_problem(Unanswered::from(refused)))
+            .map_err(|refused| command_problem(SubmitError::from(refused)))
     }
 
     /// Whether this node is in contact with a majority of its group.
     pub(crate) fn is_serving(&self) -> bool {
-        let is_open = |node: &Node| matches!(*node.doors().borrow(), DoorState::Open { .. });
+        let is_open =
+            |node: &Node| matches!(*node.serving_state().borrow(), ServingState::Open { .. });
         self.node().is_ok_and(is_open)
     }
 
     /// Resolves when this node stops serving clients.
     pub async fn closed(&self) {
         let Ok(node) = self.node() else { return };
-        let is_closed = |doors: &DoorState| matches!(doors, DoorState::Closed { .. });
+        let is_closed = |state: &ServingState| matches!(state, ServingState::Closed { .. });
         // An error means that the node is gone.
-        let _ = node.doors().wait_for(is_closed).await;
+        let _ = node.serving_state().wait_for(is_closed).await;
     }
 
     /// Pauses a queue or plain tube; 0 seconds resumes it.
@@ -180,7 +182,7 @@ impl LocalQueues {
     /// Waits until this node has applied every write acknowledged so far.
     pub async fn catch_up(&self) -> Result<Timestamp, Problem> {
         self.node()?
-            .core()
+            .data_plane()
             .catch_up()
             .await
             .map_err(command_problem)
@@ -218,13 +220,17 @@ impl LocalQueues {
         at: Timestamp,
         read: impl FnOnce(&StateView<'_>) -> R + Send + 'static,
     ) -> Result<R, Problem> {
-        let core = self.node()?.core().clone();
+        let data_plane = self.node()?.data_plane().clone();
         // Reads and `apply` share a lock, so this may block.
         let reading = trellis_node::blocking(move || {
-            Ok(core.look(|machine| {
+            Ok(data_plane.with_machine(|machine| {
                 let now = at.max(machine.now());
-                let core = &core;
-                read(&StateView { machine, now, core })
+                let data_plane = &data_plane;
+                read(&StateView {
+                    machine,
+                    now,
+                    data_plane,
+                })
             }))
         });
         let result = reading.await.map_err(|_| Problem::unexpected())?;
@@ -234,24 +240,28 @@ impl LocalQueues {
     /// As [`Self::read_linearizable`]. Then `read`, which may block, gets the result and the history up to that state.
     pub(crate) async fn read_history<S: Send + 'static, R: Send + 'static>(
         &self,
-        look: impl FnOnce(&StateView<'_>) -> S + Send + 'static,
-        read: impl FnOnce(S, &ArchiveReader) -> io::Result<R> + Send + 'static,
+        read_state: impl FnOnce(&StateView<'_>) -> S + Send + 'static,
+        read: impl FnOnce(S, &MessageHistory) -> io::Result<R> + Send + 'static,
     ) -> Result<R, Problem> {
-        let core = self.node()?.core();
+        let data_plane = self.node()?.data_plane();
         let at = self.catch_up().await?;
-        let turn = timeout(RESPONSE_WAIT, self.0.history_reads.clone().acquire_owned()).await;
-        let Ok(Ok(turn)) = turn else {
+        let permit = timeout(RESPONSE_WAIT, self.0.history_reads.clone().acquire_owned()).await;
+        let Ok(Ok(permit)) = permit else {
             return Err(Overload::HistoryReads.refuse(&"a client"));
         };
-        let own = core.clone();
-        let found = core.look_with_archive(move |machine| {
-            let (now, core) = (at.max(machine.now()), &own);
-            look(&StateView { machine, now, core })
+        let shared_plane = data_plane.clone();
+        let found = data_plane.read_with_history(move |machine| {
+            let (now, data_plane) = (at.max(machine.now()), &shared_plane);
+            read_state(&StateView {
+                machine,
+                now,
+                data_plane,
+            })
         });
         let stopping = || Problem::new(Code::NotServing, "the node is stopping");
         let (state, reader) = found.await.ok_or_else(stopping)?;
         let reading = trellis_node::blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             read(state, &reader)
         });
         reading.await.map_err(|error| {
@@ -264,24 +274,28 @@ impl LocalQueues {
 
     /// As [`Self::catch_up`], but concurrent callers share one round trip. Unauthenticated requests can cause this.
     pub(crate) async fn catch_up_shared(&self) -> Result<(), Problem> {
-        let since = Instant::now();
-        let mut last = self.0.caught_up.lock().await;
-        if last.is_some_and(|began| began >= since) {
+        let requested = Instant::now();
+        let mut last = self.0.last_catch_up.lock().await;
+        if last.is_some_and(|started| started >= requested) {
             return Ok(());
         }
-        let began = Instant::now();
+        let started = Instant::now();
         self.catch_up().await?;
-        *last = Some(began);
+        *last = Some(started);
         Ok(())
     }
 
     /// Reads this node's state, which may be stale. `read` must be quick.
     pub fn read_local<R>(&self, read: impl FnOnce(&StateView<'_>) -> R) -> Result<R, Problem> {
-        let core = self.node()?.core();
-        let clock = core.cluster_time().unwrap_or_default();
-        let result = core.look(|machine| {
+        let data_plane = self.node()?.data_plane();
+        let clock = data_plane.cluster_time().unwrap_or_default();
+        let result = data_plane.with_machine(|machine| {
             let now = clock.max(machine.now());
-            read(&StateView { machine, now, core })
+            read(&StateView {
+                machine,
+                now,
+                data_plane,
+            })
         });
         result.ok_or_else(|| Problem::new(Code::NotServing, "the node is starting"))
     }
@@ -327,7 +341,7 @@ impl LocalQueues {
     /// See [`Core::report_queue_incident`].
     pub(crate) fn report_incident(&self, queue: &TubeName) {
         if let Ok(node) = self.node() {
-            node.core().report_queue_incident(queue);
+            node.data_plane().report_queue_incident(queue);
         }
     }
 
@@ -371,13 +385,13 @@ impl LocalQueues {
         if !caller.may_wait() {
             return Err(Overload::Connections.refuse(&caller.address()));
         }
-        let permit = self.0.waits.try_reserve(&caller.client(), 1);
+        let permit = self.0.waits.try_reserve(&caller.budget_owner(), 1);
         permit.ok_or_else(|| Overload::Waits.refuse(&caller.address()))
     }
 
     /// Reserves the caller's connection for a long poll or a WebSocket, which may hold it indefinitely.
     pub fn reserve_connection(&self, caller: &Caller) -> Result<Permit, Problem> {
-        let permit = self.0.connections.try_reserve(&caller.client(), 1);
+        let permit = self.0.connections.try_reserve(&caller.budget_owner(), 1);
         (permit.filter(|_| caller.may_wait()))
             .ok_or_else(|| Overload::Connections.refuse(&caller.address()))
     }
@@ -386,15 +400,15 @@ impl LocalQueues {
     /// commands fail.
     async fn require_level(&self, node: &Node, command: &Command) -> Result<(), Problem> {
         let level = command.level();
-        let is_reached = || node.core().look(Machine::feature_level) >= Some(level);
+        let is_reached = || node.data_plane().with_machine(Machine::feature_level) >= Some(level);
         if level <= self.0.level.load(Ordering::Relaxed) {
             return Ok(());
         }
         if !is_reached() {
             match command {
-                Command::SetQueue(_) | Command::Act(_) | Command::ReplaceDocument(_) => {
-                    node.members()
-                        .need_level(level)
+                Command::SetQueue(_) | Command::Bulk(_) | Command::ReplaceDocument(_) => {
+                    node.cluster()
+                        .require_level(level)
                         .await
                         .map_err(command_problem)?;
                 }

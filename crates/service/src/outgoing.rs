@@ -13,7 +13,7 @@ pub(crate) async fn show(
     _: Request<routes::ShowOutgoing>,
 ) -> Result<Outgoing, Problem> {
     cx.local.catch_up().await?;
-    in_all_groups(cx).await
+    combine_groups(cx).await
 }
 
 pub(crate) async fn pause(
@@ -22,10 +22,10 @@ pub(crate) async fn pause(
 ) -> Result<Outgoing, Problem> {
     cx.local
         .push()?
-        .pause(true)
+        .set_paused(true)
         .await
         .map_err(command_problem)?;
-    in_all_groups(cx).await
+    combine_groups(cx).await
 }
 
 pub(crate) async fn resume(
@@ -34,24 +34,26 @@ pub(crate) async fn resume(
 ) -> Result<Outgoing, Problem> {
     cx.local
         .push()?
-        .pause(false)
+        .set_paused(false)
         .await
         .map_err(command_problem)?;
-    in_all_groups(cx).await
+    combine_groups(cx).await
 }
 
 /// Repeats the request in the other groups and combines the states.
-async fn in_all_groups(cx: &Context<'_>) -> Result<Outgoing, Problem> {
+async fn combine_groups(cx: &Context<'_>) -> Result<Outgoing, Problem> {
     let state = match cx.local.push()?.outgoing() {
-        trellis_push::Outgoing::On => OutgoingState::On,
-        trellis_push::Outgoing::Paused => OutgoingState::Paused,
-        trellis_push::Outgoing::Restored => OutgoingState::Restored,
+        trellis_push::OutgoingMode::On => OutgoingState::On,
+        trellis_push::OutgoingMode::Paused => OutgoingState::Paused,
+        trellis_push::OutgoingMode::Restored => OutgoingState::Restored,
     };
-    let (found, silent_groups) = cx.other_groups::<Outgoing>(GROUP_TIMEOUT).await;
-    let mut states = [state].into_iter().chain(found.iter().map(|it| it.state));
+    let (responses, silent_groups) = cx.query_other_groups::<Outgoing>(GROUP_TIMEOUT).await;
+    let mut states = [state]
+        .into_iter()
+        .chain(responses.iter().map(|other| other.state));
     Ok(Outgoing {
         state: states
-            .find(|it| *it != OutgoingState::On)
+            .find(|other| *other != OutgoingState::On)
             .unwrap_or(OutgoingState::On),
         silent_groups,
     })

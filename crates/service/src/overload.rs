@@ -65,7 +65,7 @@ impl Overload {
     }
 
     /// Whether [`Self::refuse`] has produced this problem.
-    pub(crate) fn caused(problem: &Problem) -> bool {
+    pub(crate) fn is_overload(problem: &Problem) -> bool {
         problem.code() == Code::NotServing && problem.detail().starts_with(OVERLOADED)
     }
 
@@ -80,7 +80,7 @@ impl Overload {
             Self::HistoryReads => "too many searches in progress",
         };
         COUNTS[self as usize].fetch_add(1, Ordering::Relaxed);
-        LOG.note(&format_args!("{owner}: {reason}"));
+        LOG.record(&format_args!("{owner}: {reason}"));
         Problem::new(
             Code::NotServing,
             format!("{OVERLOADED} ({reason}): retry later or on another node"),

@@ -3,7 +3,9 @@
 use futures::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 use trellis_api::{Code, Problem, RawRequest, RawResponse, json_response};
-use trellis_node::{PassedAnswer, PassedCaller, PassedRequest, PeerApi, WorkerHears, WorkerSays};
+use trellis_node::{
+    ForwardedCaller, ForwardedChunk, ForwardedRequest, PeerApi, WorkerDownstream, WorkerUpstream,
+};
 
 use crate::{
     auth::{
@@ -17,18 +19,18 @@ use crate::{
 };
 
 impl PeerApi for QueueService {
-    fn answer(&self, request: PassedRequest) -> BoxFuture<'static, PassedAnswer> {
+    fn serve_request(&self, request: ForwardedRequest) -> BoxFuture<'static, ForwardedChunk> {
         let service = self.clone();
         Box::pin(serve_forwarded(request, |caller, raw| {
             handle(service, caller, raw)
         }))
     }
 
-    fn work(
+    fn serve_forwarded_worker(
         &self,
-        caller: PassedCaller,
-        incoming: BoxStream<'static, WorkerSays>,
-        outgoing: mpsc::Sender<WorkerHears>,
+        caller: ForwardedCaller,
+        incoming: BoxStream<'static, WorkerUpstream>,
+        outgoing: mpsc::Sender<WorkerDownstream>,
     ) -> BoxFuture<'static, ()> {
         let service = self.clone();
         Box::pin(async move {
@@ -46,9 +48,9 @@ impl PeerApi for QueueService {
 
 /// Decodes a forwarded request, and encodes the response of `handle`.
 pub async fn serve_forwarded<F: Future<Output = RawResponse>>(
-    request: PassedRequest,
+    request: ForwardedRequest,
     handle: impl FnOnce(Caller, RawRequest) -> F,
-) -> PassedAnswer {
+) -> ForwardedChunk {
     link::encode_response(match link::decode_request(request) {
         Some((caller, raw)) => handle(caller, raw).await,
         None => Problem::new(Code::Malformed, "invalid forwarded request").into(),

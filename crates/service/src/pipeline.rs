@@ -25,11 +25,11 @@ use crate::{
     context::Context,
     local::LocalQueues,
     routing::{
-        forward::{Call, release_request},
+        forward::{AuthorizedRequest, release_request},
         placement::TOKEN_GROUP,
         schedules,
     },
-    worker::{auth::WorkerAuth, session::Session, transport::WorkerTransport},
+    worker::{auth::WorkerAuth, session::WorkerSession, transport::WorkerTransport},
 };
 
 /// The managed queues of all groups. Each instance has its own response budget, which its clones share.
@@ -99,8 +99,8 @@ impl QueueService {
         let Some((OperationId::PullMessages, _, params)) = routes::find(raw) else {
             return self.call_raw(caller, raw).await;
         };
-        let waits = parse_json::<Pull>(&raw.body).is_ok_and(|pull| pull.wait_s > Some(0));
-        let _connection = match waits
+        let is_long_poll = parse_json::<Pull>(&raw.body).is_ok_and(|pull| pull.wait_s > Some(0));
+        let _connection = match is_long_poll
             .then(|| self.local.reserve_connection(caller))
             .transpose()
         {
@@ -130,7 +130,7 @@ impl QueueService {
             // An earlier response may have delivered replayed leases.
             let leases = messages
                 .into_iter()
-                .filter_map(|it| it.lease_id)
+                .filter_map(|message| message.lease_id)
                 .filter(|_| !replayed);
             Box::pin(self.release(queue, leases.map(Lease).collect())).await;
         }
@@ -157,7 +157,7 @@ impl QueueService {
         if let Err(problem) = authorize(caller, route, queue.as_deref()) {
             return problem.into();
         }
-        let call = Call {
+        let call = AuthorizedRequest {
             cx: Context {
                 local: &self.local,
                 caller,
@@ -175,7 +175,7 @@ impl QueueService {
     }
 
     /// Executes a request in the group that is responsible for it.
-    async fn route(&self, call: &Call<'_>, queue: Option<&str>) -> RawResponse {
+    async fn route(&self, call: &AuthorizedRequest<'_>, queue: Option<&str>) -> RawResponse {
         // An invalid name has no owner. Executing the request here reports the error.
         match call.route.placement {
             Placement::QueueOwner => {
@@ -198,7 +198,7 @@ impl QueueService {
     }
 
     /// `None` if the ID is invalid or no current group has assigned it.
-    fn group_of_message(&self, call: &Call<'_>) -> Option<GroupId> {
+    fn group_of_message(&self, call: &AuthorizedRequest<'_>) -> Option<GroupId> {
         let group = parse_id("id", &call.params.get("id").ok()?).ok()?.group();
         let (_, table) = self.local.routing()?;
         (!table.group(group)?.addresses.is_empty()).then_some(group)
@@ -212,7 +212,9 @@ impl QueueService {
 
     /// Serves a worker until it disconnects or this node stops.
     pub async fn serve_worker(&self, auth: WorkerAuth, transport: impl WorkerTransport) {
-        Session::new(self.local.clone(), auth).run(transport).await;
+        WorkerSession::new(self.local.clone(), auth)
+            .run(transport)
+            .await;
     }
 }
 

@@ -76,7 +76,9 @@ pub fn is_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     let has_sqs_query = || {
         let mut parameters = uri.query().unwrap_or_default().split('&');
         // A presigned URL of the JSON protocol names no action, and must not get the dashboard.
-        parameters.any(|it| it.starts_with("Action=") || it.starts_with("X-Amz-Algorithm="))
+        parameters.any(|parameter| {
+            parameter.starts_with("Action=") || parameter.starts_with("X-Amz-Algorithm=")
+        })
     };
     (path == b"/" || is_queue_path)
         && (method == Method::POST || has_sqs_query() || headers.contains_key(TARGET_HEADER))

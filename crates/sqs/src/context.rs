@@ -67,13 +67,13 @@ impl<'a> Context<'a> {
     }
 
     /// Any permission on a queue allows looking it up, because frameworks do that before they send or receive.
-    pub(crate) fn may_see(&self, queue: &TubeName) -> bool {
+    pub(crate) fn may_look_up(&self, queue: &TubeName) -> bool {
         let mut kinds = [Access::Read, Access::Produce, Access::Consume].into_iter();
         kinds.any(|access| self.caller.may(Permission::Queue(access, queue.as_str())))
     }
 
     pub(crate) fn check_visible(&self, queue: &TubeName) -> Result<()> {
-        match self.may_see(queue) {
+        match self.may_look_up(queue) {
             true => Ok(()),
             false => self.check(Access::Read, queue),
         }

@@ -3,7 +3,7 @@
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use serde_json::json;
 use trellis_api::{Code, Problem, RawResponse};
-use trellis_service::Denied;
+use trellis_service::PermissionError;
 
 use crate::response::encode;
 
@@ -201,8 +201,8 @@ impl From<Problem> for Error {
     }
 }
 
-impl From<Denied> for Error {
-    fn from(denied: Denied) -> Self {
+impl From<PermissionError> for Error {
+    fn from(denied: PermissionError) -> Self {
         Self::Service(denied.into())
     }
 }

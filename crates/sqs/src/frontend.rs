@@ -29,7 +29,7 @@ pub struct Frontend {
 }
 
 /// A request whose body may be read.
-pub struct Admitted {
+pub struct AdmittedRequest {
     /// The client. Its signature is not verified yet.
     pub caller: Caller,
     /// What it requests.
@@ -53,7 +53,7 @@ impl Frontend {
         &self,
         address: SocketAddr,
         request: &Parts,
-    ) -> Result<Admitted, Box<RawResponse>> {
+    ) -> Result<AdmittedRequest, Box<RawResponse>> {
         if request.method != Method::POST || !request.headers.contains_key(TARGET_HEADER) {
             return Err(Box::new(query_protocol_refusal()));
         }
@@ -61,30 +61,34 @@ impl Frontend {
         admitted.map_err(|error| Box::new(error.into_internal_response()))
     }
 
-    async fn authenticate(&self, address: SocketAddr, headers: &HeaderMap) -> Result<Admitted> {
+    async fn authenticate(
+        &self,
+        address: SocketAddr,
+        headers: &HeaderMap,
+    ) -> Result<AdmittedRequest> {
         let action = Action::of_headers(headers);
         let action = action.ok_or_else(|| {
             Kind::InvalidAction.error("X-Amz-Target does not name an action of SQS")
         })?;
         let authorization = Authorization::parse(headers);
-        let key_id = authorization.as_ref().ok().map(|it| it.key_id);
+        let key_id = authorization.as_ref().ok().map(|parsed| parsed.key_id);
         let caller = self
             .authenticator
             .authenticate_key(address, headers, key_id)
             .await;
-        let settles = matches!(
+        let is_settlement = matches!(
             action,
             Action::DeleteMessage
                 | Action::DeleteMessageBatch
                 | Action::ChangeMessageVisibility
                 | Action::ChangeMessageVisibilityBatch
         );
-        if settles && caller.is_err() {
+        if is_settlement && caller.is_err() {
             self.authenticator.report_unverified_settlement();
         }
         let caller = caller?;
-        if caller.is_known() && !caller.has_token() {
-            return Ok(Admitted {
+        if caller.is_identified() && !caller.has_token() {
+            return Ok(AdmittedRequest {
                 caller,
                 action,
                 signing: None,
@@ -92,8 +96,8 @@ impl Frontend {
         }
         let signing = authorization.and_then(|authorization| {
             let secret = caller.secret_of(authorization.key_id);
-            let secret = secret.map_err(|why| {
-                Kind::InvalidClientTokenId.error(format!("invalid access key ID: {why}"))
+            let secret = secret.map_err(|reason| {
+                Kind::InvalidClientTokenId.error(format!("invalid access key ID: {reason}"))
             })?;
             Ok((
                 secret,
@@ -101,7 +105,7 @@ impl Frontend {
             ))
         });
         let signing = signing.inspect_err(|error| caller.log_refusal(error.code()))?;
-        Ok(Admitted {
+        Ok(AdmittedRequest {
             caller,
             action,
             signing: Some(signing),
@@ -111,7 +115,7 @@ impl Frontend {
     /// Executes a request, and returns a response for [`Self::finish`]. Dropping the future cancels a long poll.
     pub async fn call(
         &self,
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         request: &Parts,
         body: &Bytes,
         is_tls: bool,
@@ -124,7 +128,7 @@ impl Frontend {
 
     async fn verify_and_execute(
         &self,
-        admitted: &Admitted,
+        admitted: &AdmittedRequest,
         request: &Parts,
         body: &Bytes,
         is_tls: bool,
@@ -222,7 +226,7 @@ impl Frontend {
     pub fn finish(request: &HeaderMap, mut response: RawResponse) -> RawResponse {
         let action = Action::of_headers(request);
         let content_type = response.headers().get(header::CONTENT_TYPE);
-        if content_type.is_some_and(|it| it == "application/problem+json") {
+        if content_type.is_some_and(|value| value == "application/problem+json") {
             let problem =
                 serde_json::from_slice(response.body()).unwrap_or_else(|_| Problem::unexpected());
             response = translate(action, problem).render();

@@ -18,7 +18,7 @@ mod signature;
 
 pub use action::{Action, is_request};
 pub use endpoint::SqsSettings;
-pub use frontend::{Admitted, Frontend};
+pub use frontend::{AdmittedRequest, Frontend};
 pub use metrics::request_counts;
 pub use moves::runner::run_move_tasks;
 pub use peer::PeerService;

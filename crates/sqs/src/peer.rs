@@ -3,7 +3,9 @@
 use futures::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 use trellis_api::Problem;
-use trellis_node::{PassedAnswer, PassedCaller, PassedRequest, PeerApi, WorkerHears, WorkerSays};
+use trellis_node::{
+    ForwardedCaller, ForwardedChunk, ForwardedRequest, PeerApi, WorkerDownstream, WorkerUpstream,
+};
 use trellis_service::{QueueService, serve_forwarded};
 
 use crate::{
@@ -15,9 +17,9 @@ use crate::{
 pub struct PeerService(pub QueueService);
 
 impl PeerApi for PeerService {
-    fn answer(&self, request: PassedRequest) -> BoxFuture<'static, PassedAnswer> {
-        if !request.address.starts_with(FORWARDED_PREFIX) {
-            return self.0.answer(request);
+    fn serve_request(&self, request: ForwardedRequest) -> BoxFuture<'static, ForwardedChunk> {
+        if !request.target.starts_with(FORWARDED_PREFIX) {
+            return self.0.serve_request(request);
         }
         let local = self.0.local().clone();
         Box::pin(serve_forwarded(request, |caller, raw| async move {
@@ -28,12 +30,12 @@ impl PeerApi for PeerService {
         }))
     }
 
-    fn work(
+    fn serve_forwarded_worker(
         &self,
-        caller: PassedCaller,
-        incoming: BoxStream<'static, WorkerSays>,
-        outgoing: mpsc::Sender<WorkerHears>,
+        caller: ForwardedCaller,
+        incoming: BoxStream<'static, WorkerUpstream>,
+        outgoing: mpsc::Sender<WorkerDownstream>,
     ) -> BoxFuture<'static, ()> {
-        self.0.work(caller, incoming, outgoing)
+        self.0.serve_forwarded_worker(caller, incoming, outgoing)
     }
 }

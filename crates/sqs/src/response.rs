@@ -4,10 +4,10 @@ use http::{HeaderValue, header};
 use serde::Serialize;
 use trellis_api::RawResponse;
 
-const USUAL_BYTES: usize = 2048;
+const INITIAL_CAPACITY_BYTES: usize = 2048;
 
 pub(crate) fn encode(body: &impl Serialize) -> RawResponse {
-    let mut json = Vec::with_capacity(USUAL_BYTES);
+    let mut json = Vec::with_capacity(INITIAL_CAPACITY_BYTES);
     // No response has a map with keys other than strings, so this cannot fail.
     let _ = serde_json::to_writer(&mut json, body);
     let mut response = RawResponse::new(json.into());

@@ -9,7 +9,7 @@ use aws_sigv4::{
 };
 use http::{HeaderMap, header, request::Parts};
 use jiff::{civil::DateTime, tz::Offset};
-use trellis_tls::{is_same, sha256};
+use trellis_tls::{constant_time_eq, sha256};
 
 use crate::{
     action::TARGET_HEADER,
@@ -104,7 +104,7 @@ impl<'a> Authorization<'a> {
             .sign(request, body, secret, date)
             .and_then(|text| decode(&text));
         match expected.zip(decode(self.signature)) {
-            Some((expected, found)) if is_same(&expected, &found) => Ok(()),
+            Some((expected, found)) if constant_time_eq(&expected, &found) => Ok(()),
             _ => Err(mismatch(
                 "the signature does not match: check the secret access key, and that no proxy changes the path or the Host header",
             )),

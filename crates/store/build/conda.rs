@@ -20,7 +20,7 @@ pub(crate) fn is_available() -> bool {
 }
 
 /// Writes a shared library to `to` that works once it is renamed to `library`.
-pub(crate) fn install(version: &str, library: &Path, to: &Path) -> Result<()> {
+pub(crate) fn install(version: &str, library: &Path, output: &Path) -> Result<()> {
     let prefix = library.with_file_name("environment");
     if prefix.exists() {
         fs::remove_dir_all(&prefix)?;
@@ -40,11 +40,11 @@ pub(crate) fn install(version: &str, library: &Path, to: &Path) -> Result<()> {
         .arg("--set-soname")
         .arg(library)
         .arg("--output")
-        .arg(to)
+        .arg(output)
         .arg(prefix.join("lib/librocksdb.so")))?;
     run(Command::new(prefix.join("bin/patchelf"))
         .args(["--force-rpath", "--set-rpath", "$ORIGIN/environment/lib"])
-        .arg(to))?;
+        .arg(output))?;
 
     // GNU ld checks the library against the C++ runtime that it finds first, and the system's may be too old.
     let runtime = library.with_file_name("libstdc++.so");

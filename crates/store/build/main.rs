@@ -24,7 +24,7 @@ fn main() -> Result<()> {
     if is_provided_elsewhere() {
         return Ok(());
     }
-    let library = library()?;
+    let library = find_or_build_library()?;
     let directory = library.parent().context("the library has no directory")?;
     println!("cargo::rerun-if-changed={}", library.display());
     println!("cargo::rustc-link-search=native={}", directory.display());
@@ -44,32 +44,32 @@ fn is_provided_elsewhere() -> bool {
 }
 
 /// Returns the path of the library, which is downloaded or compiled if the cache lacks it.
-fn library() -> Result<PathBuf> {
+fn find_or_build_library() -> Result<PathBuf> {
     let sources = source::Sources::locate()?;
     let cache = build_cache()?.join("rocksdb").join(&sources.version);
     let compiled = cache.join(sources.build_id()?).join("librocksdb.a");
 
     // A binary that links the download runs only while the cache exists, so optimized builds never use it.
-    if variable("PROFILE")? == "debug" && variable("HOST")? == variable("TARGET")? {
+    if cargo_env("PROFILE")? == "debug" && cargo_env("HOST")? == cargo_env("TARGET")? {
         let downloaded = cache.join("conda-forge/librocksdb.so");
         if downloaded.exists() {
             return Ok(downloaded);
         }
         if !compiled.exists() && conda::is_available() {
-            match create_once(&downloaded, |to| {
-                conda::install(&sources.version, &downloaded, to)
+            match create_once(&downloaded, |output| {
+                conda::install(&sources.version, &downloaded, output)
             }) {
                 Ok(()) => return Ok(downloaded),
                 Err(error) => println!("cargo::warning=compiling RocksDB, because {error:#}"),
             }
         }
     }
-    create_once(&compiled, |to| sources.compile(to))?;
+    create_once(&compiled, |output| sources.compile(output))?;
     Ok(compiled)
 }
 
 /// Creates `library` atomically unless it exists. `write` gets a path in an empty directory that is deleted afterwards.
-fn create_once(library: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+fn create_once(library: &Path, write_library: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     if library.exists() {
         return Ok(());
     }
@@ -85,20 +85,20 @@ fn create_once(library: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Resul
     if library.exists() {
         return Ok(());
     }
-    let work = directory.join("work");
+    let work_dir = directory.join("work");
     // An interrupted build may have left files.
-    if work.exists() {
-        fs::remove_dir_all(&work)?;
+    if work_dir.exists() {
+        fs::remove_dir_all(&work_dir)?;
     }
-    fs::create_dir(&work)?;
-    let written = work.join("library");
-    write(&written)?;
+    fs::create_dir(&work_dir)?;
+    let temp_path = work_dir.join("library");
+    write_library(&temp_path)?;
     // Cargo would run this script again for a watched file that is newer than the script's start.
-    let file = File::open(&written)?;
+    let file = File::open(&temp_path)?;
     file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1))?;
     file.sync_all()?;
-    fs::rename(&written, library)?;
-    Ok(fs::remove_dir_all(&work)?)
+    fs::rename(&temp_path, library)?;
+    Ok(fs::remove_dir_all(&work_dir)?)
 }
 
 /// The same directory as in `tests/scripts/cache.sh`.
@@ -113,12 +113,12 @@ fn build_cache() -> Result<PathBuf> {
         .or_else(|| Some(path("HOME")?.join(".cache/trellis")))
         .context("neither HOME nor BUILD_CACHE is set")?;
     // Build scripts run in their crate's directory, two levels below the one that the user means.
-    Ok(Path::new(&variable("CARGO_MANIFEST_DIR")?)
+    Ok(Path::new(&cargo_env("CARGO_MANIFEST_DIR")?)
         .join("../..")
         .join(cache))
 }
 
-fn variable(name: &str) -> Result<String> {
+fn cargo_env(name: &str) -> Result<String> {
     env::var(name).with_context(|| format!("Cargo did not set {name}"))
 }
 

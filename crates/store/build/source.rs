@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::{run, variable};
+use crate::{cargo_env, run};
 
 /// Bytes of source per unit. The compiler then needs at most 1.2 GB of memory.
 const UNIT_BYTES_MAX: u64 = 350_000;
@@ -46,7 +46,7 @@ pub(crate) struct Sources {
 
 impl Sources {
     pub(crate) fn locate() -> Result<Self> {
-        let root = PathBuf::from(variable("DEP_ROCKSDB_CARGO_MANIFEST_DIR")?);
+        let root = PathBuf::from(cargo_env("DEP_ROCKSDB_CARGO_MANIFEST_DIR")?);
         let header = fs::read_to_string(root.join("rocksdb/include/rocksdb/version.h"))?;
         let number = |part: &str| {
             let prefix = format!("#define ROCKSDB_{part} ");
@@ -61,30 +61,37 @@ impl Sources {
     pub(crate) fn build_id(&self) -> Result<String> {
         let flags = format!("{:?}", compiler()?.try_get_compiler()?.args());
         let checksum = crc32c::crc32c(flags.as_bytes());
-        Ok(format!("{}-{checksum:08x}", variable("TARGET")?))
+        Ok(format!("{}-{checksum:08x}", cargo_env("TARGET")?))
     }
 
     /// Writes the library to `to`, and temporary files beside it.
-    pub(crate) fn compile(&self, to: &Path) -> Result<()> {
-        let work = to.parent().context("the library has no directory")?;
+    pub(crate) fn compile(&self, output: &Path) -> Result<()> {
+        let work_dir = output.parent().context("the library has no directory")?;
         let mut build = compiler()?;
         build
-            .out_dir(work)
+            .out_dir(work_dir)
             .include(self.root.join("rocksdb/include"))
             .include(self.root.join("rocksdb"))
             .include(self.root.join("rocksdb/third-party/gtest-1.8.1/fused-src"))
-            .include(variable("DEP_LZ4_INCLUDE")?);
+            .include(cargo_env("DEP_LZ4_INCLUDE")?);
 
         let files = self.files()?;
-        let objects = compile_units(build.clone(), &files, work).or_else(|error| {
+        let objects = compile_units(build.clone(), &files, work_dir).or_else(|error| {
             println!("cargo::warning=compiling RocksDB file by file, because {error:#}");
             build.flags(["-include", "cstdint"]).files(&files);
             build.try_compile_intermediates()
         })?;
 
         // GNU ld reads LZ4's own archive before RocksDB, and so would not find its symbols.
-        fs::copy(Path::new(&variable("DEP_LZ4_ROOT")?).join("liblz4.a"), to)?;
-        run(build.try_get_archiver()?.arg("qs").arg(to).args(objects))
+        fs::copy(
+            Path::new(&cargo_env("DEP_LZ4_ROOT")?).join("liblz4.a"),
+            output,
+        )?;
+        run(build
+            .try_get_archiver()?
+            .arg("qs")
+            .arg(output)
+            .args(objects))
     }
 
     /// The files of the library, sorted by path.
@@ -123,7 +130,7 @@ fn compiler() -> Result<cc::Build> {
         build.define(name, None);
     }
     // RocksDB chooses hardware CRC-32C at compile time.
-    match variable("CARGO_CFG_TARGET_ARCH")?.as_str() {
+    match cargo_env("CARGO_CFG_TARGET_ARCH")?.as_str() {
         "x86_64" => build.flags(["-msse4.2", "-mpclmul"]),
         "aarch64" => build.flag("-march=armv8-a+crc+crypto"),
         _ => &mut build,
@@ -132,18 +139,18 @@ fn compiler() -> Result<cc::Build> {
 }
 
 /// Compiles the files as a unity build, in parallel under Cargo's job server, and returns the object files.
-fn compile_units(mut build: cc::Build, files: &[PathBuf], work: &Path) -> Result<Vec<PathBuf>> {
-    let header = work.join("common.h");
+fn compile_units(mut build: cc::Build, files: &[PathBuf], work_dir: &Path) -> Result<Vec<PathBuf>> {
+    let header = work_dir.join("common.h");
     fs::write(&header, COMMON_HEADER)?;
     let mut precompile: Command = build.try_get_compiler()?.to_command();
     run(precompile
         .args(["-x", "c++-header"])
         .arg(&header)
         .arg("-o")
-        .arg(work.join("common.h.gch")))?;
+        .arg(work_dir.join("common.h.gch")))?;
 
     for (number, unit) in units(files)?.iter().enumerate() {
-        let path = work.join(format!("unit-{number}.cc"));
+        let path = work_dir.join(format!("unit-{number}.cc"));
         fs::write(&path, unit)?;
         build.file(path);
     }

@@ -3,14 +3,14 @@
 use std::io;
 
 use prost::Message;
-use trellis_consensus::raft::{Entry, LeaderId, LogId, VoteOf};
+use trellis_consensus::raft::{Entry, LeaderId, LogId, RaftVote};
 use trellis_consensus::{Membership, Position};
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
 /// What entry `frame` is; its checksum is looked at.
 pub(crate) fn decode_entry(frame: bytes::Bytes) -> io::Result<Entry> {
-    Entry::decode(frame).map_err(invalid)
+    Entry::decode(frame).map_err(invalid_data)
 }
 
 pub(crate) fn log_id(entry: &Entry) -> LogId {
@@ -36,10 +36,10 @@ pub(crate) fn encode_position(position: Position) -> Vec<u8> {
 pub(crate) fn decode_position(value: &[u8]) -> io::Result<Position> {
     pb::LogId::decode(value)
         .map(Position::from)
-        .map_err(invalid)
+        .map_err(invalid_data)
 }
 
-pub(crate) fn encode_vote(vote: &VoteOf) -> Vec<u8> {
+pub(crate) fn encode_vote(vote: &RaftVote) -> Vec<u8> {
     pb::Vote {
         term: vote.leader_id.term,
         node: vote.leader_id.node_id.0,
@@ -48,13 +48,13 @@ pub(crate) fn encode_vote(vote: &VoteOf) -> Vec<u8> {
     .encode_to_vec()
 }
 
-pub(crate) fn decode_vote(value: &[u8]) -> io::Result<VoteOf> {
-    let vote = pb::Vote::decode(value).map_err(invalid)?;
+pub(crate) fn decode_vote(value: &[u8]) -> io::Result<RaftVote> {
+    let vote = pb::Vote::decode(value).map_err(invalid_data)?;
     let leader_id = LeaderId {
         term: vote.term,
         node_id: NodeId(vote.node),
     };
-    Ok(VoteOf {
+    Ok(RaftVote {
         leader_id,
         committed: vote.committed,
     })
@@ -67,10 +67,10 @@ pub(crate) fn encode_membership(membership: &Membership) -> Vec<u8> {
 pub(crate) fn decode_membership(value: &[u8]) -> io::Result<Membership> {
     pb::Membership::decode(value)
         .map(Membership::from)
-        .map_err(invalid)
+        .map_err(invalid_data)
 }
 
 /// What lies on disk is not what was written there.
-pub(crate) fn invalid(error: impl std::fmt::Display) -> io::Error {
+pub(crate) fn invalid_data(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }

@@ -22,7 +22,7 @@ pub enum OpenError {
 
     /// A later Trellis wrote it.
     #[error(
-        "the data directory {} has format {found}, but this binary reads only formats up to {known}; use the newer \
+        "the data directory {} has format {found}, but this binary reads only formats up to {supported}; use the newer \
          version of Trellis that wrote it (docs/errors/feature-level.md)",
         dir.display()
     )]
@@ -32,12 +32,12 @@ pub enum OpenError {
         /// What its FORMAT file says.
         found: u32,
         /// The newest that this binary reads.
-        known: u32,
+        supported: u32,
     },
 
     /// An earlier Trellis wrote it, and nothing of this one reads it.
     #[error(
-        "the data directory {} has format {found}, but this binary reads only format {known} and newer; use the \
+        "the data directory {} has format {found}, but this binary reads only format {supported} and newer; use the \
          older version of Trellis that wrote it, or give this node an empty directory so that it rejoins and copies \
          the data from the other nodes",
         dir.display()
@@ -48,7 +48,7 @@ pub enum OpenError {
         /// What its FORMAT file says.
         found: u32,
         /// The oldest that this binary reads.
-        known: u32,
+        supported: u32,
     },
 
     /// There is something, but not ours.
@@ -69,7 +69,7 @@ pub enum OpenError {
         dir.display(),
         if *is_node { ", which is itself a node's data directory (did you mean that one?)" } else { ", which does not belong to Trellis" }
     )]
-    NotOurs {
+    ForeignFiles {
         /// Which folder.
         dir: PathBuf,
         /// What is in it.
@@ -83,7 +83,7 @@ pub enum OpenError {
         "a restore into the data directory {} was interrupted: run `trellis restore` again",
         dir.display()
     )]
-    HalfRestored {
+    IncompleteRestore {
         /// Which folder.
         dir: PathBuf,
     },
@@ -94,7 +94,7 @@ pub enum OpenError {
          cluster and requires an empty directory",
         dir.display()
     )]
-    HoldsNode {
+    ContainsNode {
         /// Which folder.
         dir: PathBuf,
     },
@@ -125,14 +125,14 @@ pub enum OpenError {
 
     /// A note says that the node is out.
     #[error(
-        "the data directory {} is quarantined: {why}",
+        "the data directory {} is quarantined: {reason}",
         dir.display()
     )]
     Quarantined {
         /// Which folder.
         dir: PathBuf,
         /// What was found when it was quarantined, and what to do about it.
-        why: String,
+        reason: String,
     },
 
     /// Nothing to rebuild.
@@ -143,10 +143,10 @@ pub enum OpenError {
     },
 
     /// The file system refused something.
-    #[error("{what} {}", dir.display())]
+    #[error("{action} {}", dir.display())]
     Io {
         /// What was tried.
-        what: &'static str,
+        action: &'static str,
         /// In which folder.
         dir: PathBuf,
         /// What it said.
@@ -160,12 +160,12 @@ pub enum OpenError {
 #[non_exhaustive]
 pub enum IdentityError {
     /// A node binds once.
-    #[error("this node is bound to cluster {bound} and refuses cluster {asked}")]
+    #[error("this node is bound to cluster {bound} and refuses cluster {requested}")]
     OtherCluster {
         /// The cluster it belongs to.
         bound: ClusterId,
         /// The one it was asked to join.
-        asked: ClusterId,
+        requested: ClusterId,
     },
 
     /// Only an unformed node may be unbound.

@@ -21,11 +21,11 @@ pub type FailStop = Arc<dyn Fn(&str) + Send + Sync>;
 ///
 /// Source: promise P9.
 #[derive(Clone)]
-pub(crate) struct Failure {
+pub(crate) struct FailureLatch {
     fail_stop: FailStop,
-    damaged: FailStop,
+    on_damage: FailStop,
     /// Where a quarantine is noted.
-    folder: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
     reason: Arc<OnceLock<String>>,
     wakers: Arc<Mutex<Vec<Waker>>>,
 }
@@ -33,12 +33,12 @@ pub(crate) struct Failure {
 /// Lets those who wait for a write look again.
 type Waker = Box<dyn Fn() + Send + Sync>;
 
-impl Failure {
-    pub(crate) fn new(options: &StoreOptions, folder: Option<PathBuf>) -> Self {
+impl FailureLatch {
+    pub(crate) fn new(options: &StoreOptions, data_dir: Option<PathBuf>) -> Self {
         Self {
             fail_stop: options.fail_stop.clone(),
-            damaged: options.damaged.clone(),
-            folder,
+            on_damage: options.on_damage.clone(),
+            data_dir,
             reason: Arc::default(),
             wakers: Arc::default(),
         }
@@ -53,41 +53,44 @@ impl Failure {
     /// Stops the store for good. The hook is called by the first failure only. The caller holds no
     /// lock of the store.
     pub(crate) fn stop(&self, reason: impl fmt::Display) -> io::Error {
-        self.end(reason.to_string(), &self.fail_stop, || {})
+        self.trigger(reason.to_string(), &self.fail_stop, || {})
     }
 
     /// The same because of `error` while doing `what`: damage if it is of that kind.
-    pub(crate) fn because(&self, what: impl fmt::Display, error: &io::Error) -> io::Error {
-        let reason = format!("{what}: {error}");
+    pub(crate) fn stop_on_error(&self, context: impl fmt::Display, error: &io::Error) -> io::Error {
+        let reason = format!("{context}: {error}");
         match error.kind() {
             io::ErrorKind::StorageFull => self.stop(format_args!(
                 "the disk is full; free some space and restart this node ({reason})"
             )),
-            io::ErrorKind::InvalidData => self.damaged(reason),
+            io::ErrorKind::InvalidData => self.stop_on_damage(reason),
             _ => self.stop(reason),
         }
     }
 
     /// The same because the files are damaged: the folder is quarantined.
-    pub(crate) fn damaged(&self, reason: impl fmt::Display) -> io::Error {
+    pub(crate) fn stop_on_damage(&self, reason: impl fmt::Display) -> io::Error {
         self.quarantine(&Quarantine::damaged(reason.to_string()))
     }
 
     /// Stops the store for good, and quarantines its directory.
-    pub(crate) fn quarantine(&self, note: &Quarantine) -> io::Error {
-        let ended = self.end(note.advice(), &self.damaged, || {
-            let noted = self.folder.as_deref().map(|folder| note.write(folder));
-            if let Some(Err(error)) = noted {
+    pub(crate) fn quarantine(&self, quarantine: &Quarantine) -> io::Error {
+        let error_after_stop = self.trigger(quarantine.advice(), &self.on_damage, || {
+            let written = self
+                .data_dir
+                .as_deref()
+                .map(|data_dir| quarantine.write(data_dir));
+            if let Some(Err(error)) = written {
                 // The next start finds the damage itself, or fails as well.
                 tracing::error!(%error, "cannot record the quarantine");
             }
         });
-        io::Error::new(io::ErrorKind::InvalidData, ended)
+        io::Error::new(io::ErrorKind::InvalidData, error_after_stop)
     }
 
-    fn end(&self, reason: String, hook: &FailStop, before: impl FnOnce()) -> io::Error {
+    fn trigger(&self, reason: String, hook: &FailStop, before_hook: impl FnOnce()) -> io::Error {
         if self.reason.set(reason.clone()).is_ok() {
-            before();
+            before_hook();
             hook(&reason);
             for wake in self.wakers.lock().iter() {
                 wake();
@@ -104,7 +107,7 @@ impl Failure {
         }
     }
 
-    pub(crate) fn happened(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.reason.get().is_some()
     }
 }

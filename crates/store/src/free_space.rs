@@ -16,10 +16,10 @@ pub struct FreeSpace {
 ///
 /// What the system call says, for example that `dir` does not exist.
 pub fn free_space(dir: &Path) -> io::Result<FreeSpace> {
-    let found = rustix::fs::statvfs(dir)?;
+    let stats = rustix::fs::statvfs(dir)?;
     Ok(FreeSpace {
-        free: found.f_bavail.saturating_mul(found.f_frsize),
-        total: found.f_blocks.saturating_mul(found.f_frsize),
+        free: stats.f_bavail.saturating_mul(stats.f_frsize),
+        total: stats.f_blocks.saturating_mul(stats.f_frsize),
     })
 }
 
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_has_some_room_and_less_than_everything() {
+    fn free_space_is_positive_and_at_most_the_total() {
         let dir = tempfile::tempdir().unwrap();
         let space = free_space(dir.path()).unwrap();
         assert!(space.free > 0 && space.free <= space.total, "{space:?}");

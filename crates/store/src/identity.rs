@@ -5,11 +5,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prost::Message;
 use trellis_rpc::ClusterId;
-use trellis_types::{NodeId, Run};
+use trellis_types::{Epoch, NodeId};
 
 use crate::codec;
-use crate::failure::Failure;
-use crate::log::{LogEngine, LogStore, Step};
+use crate::failure::FailureLatch;
+use crate::log::{LogEngine, LogOp, LogStore};
 use crate::{IdentityError, OpenError, Store, StoreOptions};
 
 /// Who this node is, as its disk says.
@@ -24,20 +24,20 @@ pub struct StoredIdentity {
     /// The cluster it bound itself to.
     pub cluster: Option<ClusterId>,
     /// The highest run that was ever handed out; 0 before the first.
-    pub run: Run,
+    pub epoch: Epoch,
     /// Whether its cluster has been formed, so that forming is over for ever.
-    pub formed: bool,
+    pub bootstrapped: bool,
     /// The peer address at which it was before it moved.
     pub former_address: Option<String>,
     /// Whether its cluster began with this node alone and takes in its initial members when they ask.
-    pub takes_in: bool,
+    pub admits_initial_members: bool,
     /// The cluster whose place its cluster has taken.
-    pub succeeds: Option<ClusterId>,
+    pub replaced_cluster: Option<ClusterId>,
 }
 
 /// How it lies on disk.
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+struct IdentityRecord {
     #[prost(fixed64, tag = "1")]
     node: u64,
     #[prost(string, tag = "2")]
@@ -46,33 +46,33 @@ struct Record {
     #[prost(bytes = "vec", tag = "3")]
     cluster: Vec<u8>,
     #[prost(uint64, tag = "4")]
-    run: u64,
+    epoch: u64,
     #[prost(bool, tag = "5")]
-    formed: bool,
+    bootstrapped: bool,
     #[prost(string, optional, tag = "6")]
     former_address: Option<String>,
     #[prost(bool, tag = "7")]
-    takes_in: bool,
+    admits_initial_members: bool,
     /// As `cluster`.
     #[prost(bytes = "vec", tag = "8")]
-    succeeds: Vec<u8>,
+    replaced_cluster: Vec<u8>,
 }
 
-const NAME: &str = "identity";
+const VALUE_NAME: &str = "identity";
 
 /// Changes who this node is, on disk first. Clones are the same identity.
 ///
 /// Every change blocks for one sync; a change that can't be written stops the process.
 #[derive(Clone)]
 pub struct IdentityStore {
-    shared: Arc<Shared>,
+    state: Arc<IdentityState>,
 }
 
-struct Shared {
+struct IdentityState {
     engine: Arc<dyn LogEngine>,
     log: LogStore,
-    failure: Failure,
-    present: Mutex<StoredIdentity>,
+    failure: FailureLatch,
+    current: Mutex<StoredIdentity>,
 }
 
 impl IdentityStore {
@@ -80,52 +80,54 @@ impl IdentityStore {
     pub(crate) fn open(
         engine: Arc<dyn LogEngine>,
         log: LogStore,
-        failure: Failure,
-        damaged: impl Fn(io::Error) -> OpenError,
+        failure: FailureLatch,
+        to_open_error: impl Fn(io::Error) -> OpenError,
     ) -> Result<Self, OpenError> {
-        let read = engine
-            .named(NAME)
+        let stored = engine
+            .named_value(VALUE_NAME)
             .and_then(|raw| raw.map(|raw| decode(&raw)).transpose());
-        let present = match read.map_err(&damaged)? {
+        let current = match stored.map_err(&to_open_error)? {
             Some(identity) => identity,
-            None if !log.is_virgin() => {
-                return Err(damaged(codec::invalid("the log has no node identity")));
+            None if !log.is_pristine() => {
+                return Err(to_open_error(codec::invalid_data(
+                    "the log has no node identity",
+                )));
             }
             None => {
-                let drawn = StoredIdentity {
+                let generated = StoredIdentity {
                     // 0 is nobody.
                     node: NodeId(rand::random_range(1..=u64::MAX)),
                     name: String::new(),
                     cluster: None,
-                    run: Run(0),
-                    formed: false,
+                    epoch: Epoch(0),
+                    bootstrapped: false,
                     former_address: None,
-                    takes_in: false,
-                    succeeds: None,
+                    admits_initial_members: false,
+                    replaced_cluster: None,
                 };
-                write(engine.as_ref(), &drawn).map_err(damaged)?;
-                drawn
+                write(engine.as_ref(), &generated).map_err(to_open_error)?;
+                generated
             }
         };
-        let shared = Shared {
+        let state = IdentityState {
             engine,
             log,
             failure,
-            present: Mutex::new(present),
+            current: Mutex::new(current),
         };
         Ok(Self {
-            shared: Arc::new(shared),
+            state: Arc::new(state),
         })
     }
 
     /// Whether nobody has an identity in this log yet.
     pub(crate) fn is_new(engine: &dyn LogEngine) -> io::Result<bool> {
-        Ok(engine.named(NAME)?.is_none())
+        Ok(engine.named_value(VALUE_NAME)?.is_none())
     }
 
     /// As of now.
     pub fn get(&self) -> StoredIdentity {
-        self.shared.present.lock().clone()
+        self.state.current.lock().clone()
     }
 
     /// A run that was never used before: for a start, and for each new origin (design 7).
@@ -133,9 +135,9 @@ impl IdentityStore {
     /// # Errors
     ///
     /// It could not be written; the process is about to end.
-    pub fn next_run(&self) -> io::Result<Run> {
-        self.change(|identity| identity.run = Run(identity.run.0 + 1))
-            .map(|identity| identity.run)
+    pub fn next_epoch(&self) -> io::Result<Epoch> {
+        self.update(|identity| identity.epoch = Epoch(identity.epoch.0 + 1))
+            .map(|identity| identity.epoch)
     }
 
     /// Binds this node to a cluster, once: the same one again changes nothing.
@@ -148,10 +150,10 @@ impl IdentityStore {
             Some(bound) if bound == cluster => Ok(()),
             Some(bound) => Err(IdentityError::OtherCluster {
                 bound,
-                asked: cluster,
+                requested: cluster,
             }),
             None => {
-                self.change(|identity| identity.cluster = Some(cluster))?;
+                self.update(|identity| identity.cluster = Some(cluster))?;
                 Ok(())
             }
         }
@@ -164,12 +166,12 @@ impl IdentityStore {
     ///
     /// [`IdentityError::HasLog`] once it has or had a log entry; [`IdentityError::Io`].
     pub fn unbind(&self) -> Result<(), IdentityError> {
-        if !self.shared.log.is_virgin() {
+        if !self.state.log.is_pristine() {
             return Err(IdentityError::HasLog);
         }
-        self.change(|identity| {
+        self.update(|identity| {
             identity.cluster = None;
-            identity.formed = false;
+            identity.bootstrapped = false;
         })?;
         Ok(())
     }
@@ -177,7 +179,7 @@ impl IdentityStore {
     /// Makes the node a member of `cluster` whatever it was bound to: for a copied folder whose
     /// cluster goes on elsewhere. The same has to be done to its other members.
     fn rebind(&self, cluster: ClusterId) -> io::Result<()> {
-        self.change(|identity| {
+        self.update(|identity| {
             identity.cluster = Some(cluster);
             identity.former_address = None;
         })?;
@@ -191,7 +193,7 @@ impl IdentityStore {
     /// It could not be written; the process is about to end.
     pub fn set_name(&self, name: &str) -> io::Result<()> {
         if self.get().name != name {
-            self.change(|identity| name.clone_into(&mut identity.name))?;
+            self.update(|identity| name.clone_into(&mut identity.name))?;
         }
         Ok(())
     }
@@ -203,7 +205,7 @@ impl IdentityStore {
     /// It could not be written; the process is about to end.
     pub fn set_former_address(&self, address: Option<String>) -> io::Result<()> {
         if self.get().former_address != address {
-            self.change(|identity| identity.former_address = address)?;
+            self.update(|identity| identity.former_address = address)?;
         }
         Ok(())
     }
@@ -213,9 +215,9 @@ impl IdentityStore {
     /// # Errors
     ///
     /// It could not be written; the process is about to end.
-    pub fn set_formed(&self) -> io::Result<()> {
-        if !self.get().formed {
-            self.change(|identity| identity.formed = true)?;
+    pub fn set_bootstrapped(&self) -> io::Result<()> {
+        if !self.get().bootstrapped {
+            self.update(|identity| identity.bootstrapped = true)?;
         }
         Ok(())
     }
@@ -225,21 +227,22 @@ impl IdentityStore {
     /// # Errors
     ///
     /// It could not be written; the process is about to end.
-    pub fn set_complete(&self) -> io::Result<()> {
-        self.change(|identity| identity.takes_in = false).map(drop)
+    pub fn stop_admitting_members(&self) -> io::Result<()> {
+        self.update(|identity| identity.admits_initial_members = false)
+            .map(drop)
     }
 
-    fn change(&self, how: impl FnOnce(&mut StoredIdentity)) -> io::Result<StoredIdentity> {
-        self.shared.failure.check()?;
-        let mut present = self.shared.present.lock();
-        let mut changed = present.clone();
-        how(&mut changed);
-        if let Err(error) = write(self.shared.engine.as_ref(), &changed) {
-            let what = "cannot write the node's identity";
-            return Err(self.shared.failure.because(what, &error));
+    fn update(&self, modify: impl FnOnce(&mut StoredIdentity)) -> io::Result<StoredIdentity> {
+        self.state.failure.check()?;
+        let mut current = self.state.current.lock();
+        let mut updated = current.clone();
+        modify(&mut updated);
+        if let Err(error) = write(self.state.engine.as_ref(), &updated) {
+            let context = "cannot write the node's identity";
+            return Err(self.state.failure.stop_on_error(context, &error));
         }
-        *present = changed.clone();
-        Ok(changed)
+        *current = updated.clone();
+        Ok(updated)
     }
 }
 
@@ -256,23 +259,26 @@ pub fn bind_copy(dir: &Path, cluster: ClusterId) -> Result<(), OpenError> {
             dir: dir.to_owned(),
         });
     }
-    let opened = Store::open(dir, StoreOptions::default())?;
-    opened.meta.rebind(cluster).map_err(|source| OpenError::Io {
-        what: "cannot bind the node in",
-        dir: dir.to_owned(),
-        source,
-    })
+    let store = Store::open(dir, StoreOptions::default())?;
+    store
+        .identity_store
+        .rebind(cluster)
+        .map_err(|source| OpenError::Io {
+            action: "cannot bind the node in",
+            dir: dir.to_owned(),
+            source,
+        })
 }
 
 fn write(engine: &dyn LogEngine, identity: &StoredIdentity) -> io::Result<()> {
-    engine.write(&[identity.to_step()])
+    engine.write(&[identity.to_log_op()])
 }
 
 impl StoredIdentity {
     /// Writes it down.
-    pub(crate) fn to_step(&self) -> Step<'static> {
-        Step::Name {
-            name: NAME,
+    pub(crate) fn to_log_op(&self) -> LogOp<'static> {
+        LogOp::SetValue {
+            name: VALUE_NAME,
             value: encode(self),
         }
     }
@@ -283,39 +289,39 @@ fn encode(identity: &StoredIdentity) -> Vec<u8> {
         let bytes = cluster.map(|cluster| cluster.0.to_be_bytes().to_vec());
         bytes.unwrap_or_default()
     };
-    Record {
+    IdentityRecord {
         node: identity.node.0,
         name: identity.name.clone(),
         cluster: bytes(identity.cluster),
-        run: identity.run.0,
-        formed: identity.formed,
+        epoch: identity.epoch.0,
+        bootstrapped: identity.bootstrapped,
         former_address: identity.former_address.clone(),
-        takes_in: identity.takes_in,
-        succeeds: bytes(identity.succeeds),
+        admits_initial_members: identity.admits_initial_members,
+        replaced_cluster: bytes(identity.replaced_cluster),
     }
     .encode_to_vec()
 }
 
 fn decode(raw: &[u8]) -> io::Result<StoredIdentity> {
-    let record = Record::decode(raw).map_err(codec::invalid)?;
+    let record = IdentityRecord::decode(raw).map_err(codec::invalid_data)?;
     let cluster = |bytes: &[u8]| match bytes {
         [] => Ok(None),
         bytes => match bytes.try_into() {
             Ok(bytes) => Ok(Some(ClusterId(u128::from_be_bytes(bytes)))),
-            Err(_) => Err(codec::invalid("the cluster ID has an invalid length")),
+            Err(_) => Err(codec::invalid_data("the cluster ID has an invalid length")),
         },
     };
     if record.node == 0 {
-        return Err(codec::invalid("the identity has no node ID"));
+        return Err(codec::invalid_data("the identity has no node ID"));
     }
     Ok(StoredIdentity {
         node: NodeId(record.node),
         name: record.name,
         cluster: cluster(&record.cluster)?,
-        run: Run(record.run),
-        formed: record.formed,
+        epoch: Epoch(record.epoch),
+        bootstrapped: record.bootstrapped,
         former_address: record.former_address,
-        takes_in: record.takes_in,
-        succeeds: cluster(&record.succeeds)?,
+        admits_initial_members: record.admits_initial_members,
+        replaced_cluster: cluster(&record.replaced_cluster)?,
     })
 }

@@ -14,46 +14,46 @@
 
 mod backup;
 mod codec;
+mod data_dir;
 mod error;
 mod failure;
-mod folder;
 mod free_space;
-mod gate;
 mod id_gap;
 mod identity;
-mod journal;
 mod log;
 mod member_list;
 mod metrics;
 mod options;
-mod private;
+mod permissions;
 mod quarantine;
 mod recover;
 mod rocks;
+mod rocksdb_manifest;
 mod snapshot;
 mod state;
 mod store;
 #[cfg(feature = "tamper")]
 pub mod tamper;
+mod watermarks;
 
 pub use backup::{
-    BackupReader, BadBackup, NewNode, RestoreError, Restored, compose, end_of_backup, holds_node,
-    load, restore,
+    BackupError, BackupReader, NewNode, RestoreError, RestoreSummary, compose_backup,
+    contains_node, find_trailer, load_backup, restore,
 };
 pub use error::{IdentityError, OpenError};
 pub use failure::FailStop;
 pub use free_space::{FreeSpace, free_space};
 pub use identity::{IdentityStore, StoredIdentity, bind_copy};
-pub use log::{LogEngine, LogReader, LogStore, Step};
-pub use member_list::{ListedMember, is_alone, note_members};
+pub use log::{LogEngine, LogOp, LogReader, LogStore};
+pub use member_list::{ListedMember, is_only_voter, write_member_list};
 pub use metrics::{LogMetrics, StateMetrics};
 pub use options::{LogOptions, StateOptions, StoreOptions};
 pub use quarantine::{
     Quarantine, QuarantineKind, has_evidence, is_being_rebuilt, rebuild, rebuild_at_next_start,
 };
-pub use recover::Survivor;
-pub use state::{BackupOrigin, Frozen, StateMirror};
-pub use store::{Opened, Store};
+pub use recover::OfflineReplica;
+pub use state::{BackupMetadata, BackupPoint, RocksStateStore};
+pub use store::{OpenStore, Store};
 
 #[cfg(test)]
-mod stories;
+mod tests;

@@ -5,13 +5,13 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::folder::replace_file;
+use crate::data_dir::replace_file;
 
 /// The list's file.
-pub(crate) const ROLL: &str = "members";
+pub(crate) const MEMBERS_FILE: &str = "members";
 
 /// What stands behind the node whose folder it is.
-const HERE: &str = "(this node)";
+const LOCAL_SUFFIX: &str = "(this node)";
 
 /// One member, as the list names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct ListedMember {
     /// Whether it votes.
     pub voter: bool,
     /// Whether it is the node whose folder it is.
-    pub here: bool,
+    pub is_local: bool,
 }
 
 /// Replaces the list in the data folder `dir`, durably.
@@ -31,27 +31,30 @@ pub struct ListedMember {
 /// # Errors
 ///
 /// What the disk said.
-pub fn note_members(dir: &Path, members: &[ListedMember]) -> io::Result<()> {
+pub fn write_member_list(dir: &Path, members: &[ListedMember]) -> io::Result<()> {
     let lines = members.iter().map(|member| {
         let role = if member.voter { "voter" } else { "learner" };
-        let here = if member.here { HERE } else { "" };
-        let line = format!("{} {} {role} {here}", member.name, member.address);
+        let suffix = if member.is_local { LOCAL_SUFFIX } else { "" };
+        let line = format!("{} {} {role} {suffix}", member.name, member.address);
         format!("{}\n", line.trim_end())
     });
-    replace_file(&dir.join(ROLL), lines.collect::<String>().as_bytes())
+    replace_file(
+        &dir.join(MEMBERS_FILE),
+        lines.collect::<String>().as_bytes(),
+    )
 }
 
 /// Whether the node of the data folder `dir` was, when it last looked, the only voter of its
 /// cluster: nobody else has its jobs. `false` if there is no list.
-pub fn is_alone(dir: &Path) -> bool {
-    let Ok(text) = fs::read_to_string(dir.join(ROLL)) else {
+pub fn is_only_voter(dir: &Path) -> bool {
+    let Ok(text) = fs::read_to_string(dir.join(MEMBERS_FILE)) else {
         return false;
     };
     let mut voters = text
         .lines()
         .filter(|line| line.split(' ').nth(2) == Some("voter"));
     match (voters.next(), voters.next()) {
-        (Some(only), None) => only.ends_with(HERE),
+        (Some(only), None) => only.ends_with(LOCAL_SUFFIX),
         _ => false,
     }
 }
@@ -60,20 +63,20 @@ pub fn is_alone(dir: &Path) -> bool {
 mod tests {
     use super::*;
 
-    fn member(name: &str, voter: bool, here: bool) -> ListedMember {
+    fn member(name: &str, voter: bool, is_local: bool) -> ListedMember {
         ListedMember {
             name: name.to_owned(),
             address: format!("{name}:1"),
             voter,
-            here,
+            is_local,
         }
     }
 
     #[test]
-    fn alone_is_who_is_the_only_voter() {
+    fn is_only_voter_requires_this_node_to_be_the_single_voter() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(!is_alone(dir.path()), "nothing is known of an older folder");
-        for (members, alone) in [
+        assert!(!is_only_voter(dir.path()), "there is no members file yet");
+        for (members, expected) in [
             (vec![member("a", true, true)], true),
             (
                 vec![member("a", true, true), member("b", false, false)],
@@ -89,8 +92,8 @@ mod tests {
             ),
             (vec![], false),
         ] {
-            note_members(dir.path(), &members).unwrap();
-            assert_eq!(is_alone(dir.path()), alone, "{members:?}");
+            write_member_list(dir.path(), &members).unwrap();
+            assert_eq!(is_only_voter(dir.path()), expected, "{members:?}");
         }
     }
 }

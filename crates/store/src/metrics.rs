@@ -15,11 +15,11 @@ pub struct LogMetrics {
     /// Bytes of entries written since the start.
     pub bytes: Counter,
     /// Bytes of entries that the log holds now.
-    pub held_bytes: Gauge,
+    pub log_bytes: Gauge,
     /// Bytes of entries in memory now.
     pub tail_bytes: Gauge,
     /// The newest index on disk.
-    pub flushed_index: Gauge,
+    pub synced_index: Gauge,
     /// Reads that had to go to disk.
     pub disk_reads: Counter,
 }
@@ -31,9 +31,9 @@ impl Default for LogMetrics {
             entries_per_sync: Histogram::new(exponential_buckets(1.0, 2.0, 12)),
             entries: Counter::default(),
             bytes: Counter::default(),
-            held_bytes: Gauge::default(),
+            log_bytes: Gauge::default(),
             tail_bytes: Gauge::default(),
-            flushed_index: Gauge::default(),
+            synced_index: Gauge::default(),
             disk_reads: Counter::default(),
         }
     }
@@ -65,7 +65,7 @@ impl LogMetrics {
             "held",
             "Bytes of raft entries in the log",
             Unit::Bytes,
-            self.held_bytes.clone(),
+            self.log_bytes.clone(),
         );
         registry.register_with_unit(
             "tail",
@@ -76,7 +76,7 @@ impl LogMetrics {
         registry.register(
             "flushed_index",
             "Latest raft index on this node's disk",
-            self.flushed_index.clone(),
+            self.synced_index.clone(),
         );
         registry.register(
             "disk_reads",
@@ -96,7 +96,7 @@ pub struct StateMetrics {
     /// Bytes of rows and bodies written by windows.
     pub bytes: Counter,
     /// Jobs that lived shorter than a window and never touched the disk.
-    pub annihilated: Counter,
+    pub short_lived_jobs: Counter,
     /// Seconds that one write of a window took.
     pub window_seconds: Histogram,
     /// Seconds that one flush took.
@@ -110,7 +110,7 @@ pub struct StateMetrics {
     /// Snapshots built.
     pub snapshots: Counter,
     /// Bytes of bodies that are owed to connections.
-    pub owed_bytes: Gauge,
+    pub pinned_bytes: Gauge,
     /// Bodies answered from memory.
     pub body_hits: Counter,
     /// Bodies read from disk.
@@ -123,14 +123,14 @@ impl Default for StateMetrics {
             windows: Counter::default(),
             rows: Counter::default(),
             bytes: Counter::default(),
-            annihilated: Counter::default(),
+            short_lived_jobs: Counter::default(),
             window_seconds: Histogram::new(exponential_buckets(0.000_1, 2.0, 16)),
             flush_seconds: Histogram::new(exponential_buckets(0.001, 2.0, 16)),
             written_index: Gauge::default(),
             durable_index: Gauge::default(),
             snapshot_index: Gauge::default(),
             snapshots: Counter::default(),
-            owed_bytes: Gauge::default(),
+            pinned_bytes: Gauge::default(),
             body_hits: Counter::default(),
             body_reads: Counter::default(),
         }
@@ -160,7 +160,7 @@ impl StateMetrics {
         registry.register(
             "annihilated_jobs",
             "Jobs deleted before they were written to the state on disk",
-            self.annihilated.clone(),
+            self.short_lived_jobs.clone(),
         );
         registry.register_with_unit(
             "window",
@@ -194,7 +194,7 @@ impl StateMetrics {
             "owed",
             "Bytes of bodies waiting to be sent to clients",
             Unit::Bytes,
-            self.owed_bytes.clone(),
+            self.pinned_bytes.clone(),
         );
         registry.register(
             "body_hits",

@@ -15,7 +15,7 @@ pub struct StoreOptions {
     /// Called once, with one sentence, when a write or fsync failed.
     pub fail_stop: FailStop,
     /// Called instead when what was read is not what was written; the folder is quarantined then.
-    pub damaged: FailStop,
+    pub on_damage: FailStop,
 }
 
 impl Default for StoreOptions {
@@ -24,7 +24,7 @@ impl Default for StoreOptions {
             log: LogOptions::default(),
             state: StateOptions::default(),
             fail_stop: Arc::new(|reason| trellis_consensus::fail_stop(reason)),
-            damaged: Arc::new(|reason| trellis_consensus::fail_stop(reason)),
+            on_damage: Arc::new(|reason| trellis_consensus::fail_stop(reason)),
         }
     }
 }
@@ -33,12 +33,12 @@ impl StoreOptions {
     /// The same for a process that may use so many bytes of memory: what is kept or gathered there is
     /// less where there is little.
     #[must_use]
-    pub fn in_memory(mut self, bytes: u64) -> Self {
-        let share = |whole: usize| {
-            let part = whole as u128 * u128::from(bytes) / u128::from(MEMORY_FOR_ALL);
-            usize::try_from(part)
-                .unwrap_or(whole)
-                .clamp(whole / 16, whole)
+    pub fn scaled_to_memory(mut self, bytes: u64) -> Self {
+        let scale = |full_size: usize| {
+            let scaled = full_size as u128 * u128::from(bytes) / u128::from(FULL_SIZE_MEMORY_BYTES);
+            usize::try_from(scaled)
+                .unwrap_or(full_size)
+                .clamp(full_size / 16, full_size)
         };
         let Self { log, state, .. } = &mut self;
         for bytes in [
@@ -50,7 +50,7 @@ impl StoreOptions {
             &mut state.block_cache_bytes,
             &mut state.memtable_bytes,
         ] {
-            *bytes = share(*bytes);
+            *bytes = scale(*bytes);
         }
         state.flush_bytes = state.flush_bytes.min(state.memtable_bytes as u64 / 2);
         self
@@ -59,16 +59,17 @@ impl StoreOptions {
     /// The same for a volume of so many bytes: on a small one nothing is written in such large pieces
     /// that a few of them fill it.
     #[must_use]
-    pub fn on_volume(mut self, bytes: u64) -> Self {
-        let (part, piece) = ((bytes / 16).max(MIB), (bytes / 64).max(MIB));
-        let whole_mib = |bytes: u64| usize::try_from(bytes / MIB * MIB).unwrap_or(usize::MAX);
+    pub fn scaled_to_volume(mut self, bytes: u64) -> Self {
+        let (total_max, file_max) = ((bytes / 16).max(MIB), (bytes / 64).max(MIB));
+        let round_down_to_mib =
+            |bytes: u64| usize::try_from(bytes / MIB * MIB).unwrap_or(usize::MAX);
         let Self { log, state, .. } = &mut self;
-        log.segment_bytes = log.segment_bytes.min(whole_mib(piece));
-        log.spare_bytes = log.spare_bytes.min(whole_mib(part));
-        state.flush_bytes = state.flush_bytes.min(piece);
-        state.replay_bytes = state.replay_bytes.min(part);
-        state.table_bytes = state.table_bytes.min(piece);
-        state.level_bytes = state.level_bytes.min(part);
+        log.segment_bytes = log.segment_bytes.min(round_down_to_mib(file_max));
+        log.spare_bytes = log.spare_bytes.min(round_down_to_mib(total_max));
+        state.flush_bytes = state.flush_bytes.min(file_max);
+        state.replay_bytes = state.replay_bytes.min(total_max);
+        state.table_bytes = state.table_bytes.min(file_max);
+        state.level_bytes = state.level_bytes.min(total_max);
         self
     }
 }
@@ -76,7 +77,7 @@ impl StoreOptions {
 const MIB: u64 = 1024 * 1024;
 
 /// Memory from which on nothing is made smaller.
-const MEMORY_FOR_ALL: u64 = 2 * 1024 * MIB;
+const FULL_SIZE_MEMORY_BYTES: u64 = 2 * 1024 * MIB;
 
 /// Bounds of the raft log.
 #[derive(Clone, Debug)]
@@ -96,7 +97,7 @@ pub struct LogOptions {
     /// Bytes of entries that one read of the log returns at most, but always one entry.
     pub read_bytes: usize,
     /// How long a write may be outstanding before it counts as failed (design 10.7).
-    pub write_outstanding_max: Duration,
+    pub write_timeout: Duration,
     /// Bytes of one file of the log. A write is in one of them; a larger one has a file of its own.
     /// Two are there at least.
     pub segment_bytes: usize,
@@ -104,7 +105,7 @@ pub struct LogOptions {
     pub spare_bytes: usize,
     /// Accept a first entry with an index above 0 in an empty log. openraft's own storage tests
     /// do that; a node never does.
-    pub any_start: bool,
+    pub allow_any_first_index: bool,
 }
 
 impl Default for LogOptions {
@@ -115,10 +116,10 @@ impl Default for LogOptions {
             queue_bytes: 256 * 1024 * 1024,
             batch_bytes: 16 * 1024 * 1024,
             read_bytes: 4 * 1024 * 1024,
-            write_outstanding_max: Duration::from_secs(10),
+            write_timeout: Duration::from_secs(10),
             segment_bytes: 16 * 1024 * 1024,
             spare_bytes: 512 * 1024 * 1024,
-            any_start: false,
+            allow_any_first_index: false,
         }
     }
 }
@@ -127,12 +128,12 @@ impl Default for LogOptions {
 #[derive(Clone, Debug)]
 pub struct StateOptions {
     /// Changes are gathered so long before they are written as one window.
-    pub window: Duration,
+    pub window_duration: Duration,
     /// Or until they are so many bytes.
     pub window_bytes: usize,
     /// Closed windows that may wait for the writer; when they do and the next one is full, apply
     /// waits.
-    pub windows_waiting: usize,
+    pub queued_windows_max: usize,
     /// Bytes of windows after which a flush makes them durable.
     pub flush_bytes: u64,
     /// Bytes of log that a restart may have to replay before a flush is forced.
@@ -156,9 +157,9 @@ pub struct StateOptions {
 impl Default for StateOptions {
     fn default() -> Self {
         Self {
-            window: Duration::from_millis(200),
+            window_duration: Duration::from_millis(200),
             window_bytes: 32 * 1024 * 1024,
-            windows_waiting: 2,
+            queued_windows_max: 2,
             flush_bytes: 32 * 1024 * 1024,
             replay_bytes: 256 * 1024 * 1024,
             body_cache_bytes: limits::BODY_CACHE_BYTES_DEFAULT,

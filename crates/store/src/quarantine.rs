@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::OpenError;
-use crate::folder::{self, replace_file, sync_dir};
-use crate::member_list::ROLL;
+use crate::data_dir::{self, replace_file, sync_dir};
+use crate::member_list::MEMBERS_FILE;
 
 /// The note in a data folder that its node is out: it stays so over restarts until a person says
 /// otherwise. While it is there, nothing in the folder is deleted.
@@ -14,7 +14,7 @@ pub struct Quarantine {
     /// What is wrong, in kind.
     pub kind: QuarantineKind,
     /// What was found; one sentence.
-    pub why: String,
+    pub reason: String,
 }
 
 /// How much of a quarantined folder can be relied upon.
@@ -23,7 +23,7 @@ pub enum QuarantineKind {
     /// Files are damaged: nothing of it is opened, so the node takes no part in anything.
     Damaged,
     /// The state is whole but not that of the other replicas: log and vote are good.
-    Differs,
+    Diverged,
     /// The files are intact, and hold committed entries that the cluster has lost. Only a recovery opens them.
     Ahead,
     /// Its content is on the way to the folder of evidence of that name.
@@ -31,35 +31,35 @@ pub enum QuarantineKind {
 }
 
 /// Where the content of folders goes that were rebuilt.
-const EVIDENCE: &str = "evidence";
+const EVIDENCE_DIR: &str = "evidence";
 /// All that makes up a node, beside the note.
-const CONTENT: [&str; 5] = ["FORMAT", "log", "state", "snapshots", ROLL];
+const NODE_FILES: [&str; 5] = ["FORMAT", "log", "state", "snapshots", MEMBERS_FILE];
 
 impl Quarantine {
     /// The note's file.
-    pub(crate) const NOTE: &str = "quarantine";
+    pub(crate) const FILE_NAME: &str = "quarantine";
 
     /// Files of the folder are damaged.
-    pub fn damaged(why: impl Into<String>) -> Self {
+    pub fn damaged(reason: impl Into<String>) -> Self {
         Self {
             kind: QuarantineKind::Damaged,
-            why: why.into(),
+            reason: reason.into(),
         }
     }
 
     /// The state is not that of the other replicas.
-    pub fn differs(why: impl Into<String>) -> Self {
+    pub fn diverged(reason: impl Into<String>) -> Self {
         Self {
-            kind: QuarantineKind::Differs,
-            why: why.into(),
+            kind: QuarantineKind::Diverged,
+            reason: reason.into(),
         }
     }
 
     /// The log holds committed entries that the leader lacks.
-    pub(crate) fn ahead(why: impl Into<String>) -> Self {
+    pub(crate) fn ahead(reason: impl Into<String>) -> Self {
         Self {
             kind: QuarantineKind::Ahead,
-            why: why.into(),
+            reason: reason.into(),
         }
     }
 
@@ -71,12 +71,12 @@ impl Quarantine {
             }
             _ => "`trellis rebuild` moves the data aside and copies it from the other nodes",
         };
-        format!("{}; {remedy} (docs/errors/quarantined.md)", self.why)
+        format!("{}; {remedy} (docs/errors/quarantined.md)", self.reason)
     }
 
     /// Whether the node in `dir` holds committed entries that its cluster has lost.
     pub fn is_ahead(dir: &Path) -> bool {
-        matches!(Self::read(dir), Ok(Some(note)) if note.kind == QuarantineKind::Ahead)
+        matches!(Self::read(dir), Ok(Some(quarantine)) if quarantine.kind == QuarantineKind::Ahead)
     }
 
     /// The note in `dir`, if there is one. One that can't be understood counts as
@@ -86,7 +86,7 @@ impl Quarantine {
     ///
     /// What the disk said.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
-        match fs::read(dir.join(Quarantine::NOTE)) {
+        match fs::read(dir.join(Quarantine::FILE_NAME)) {
             Ok(raw) => Ok(Some(Self::parse(&String::from_utf8_lossy(&raw)))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -100,30 +100,33 @@ impl Quarantine {
     ///
     /// What the disk said.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        if self.kind == QuarantineKind::Differs && Self::read(dir)?.is_some() {
+        if self.kind == QuarantineKind::Diverged && Self::read(dir)?.is_some() {
             return Ok(());
         }
-        replace_file(&dir.join(Quarantine::NOTE), self.to_string().as_bytes())
+        replace_file(
+            &dir.join(Quarantine::FILE_NAME),
+            self.to_string().as_bytes(),
+        )
     }
 
     /// Whether there is a note in `dir`, or it can't be told.
-    pub(crate) fn is_set(dir: &Path) -> bool {
-        !matches!(dir.join(Quarantine::NOTE).try_exists(), Ok(false))
+    pub(crate) fn exists(dir: &Path) -> bool {
+        !matches!(dir.join(Quarantine::FILE_NAME).try_exists(), Ok(false))
     }
 
     fn parse(text: &str) -> Self {
         let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
         let kind = match first.split_once(' ') {
-            None if first == "differs" => QuarantineKind::Differs,
+            None if first == "differs" => QuarantineKind::Diverged,
             None if first == "ahead" => QuarantineKind::Ahead,
-            Some(("rebuilding", into)) if is_evidence(into) => {
-                QuarantineKind::Rebuilding(into.to_owned())
+            Some(("rebuilding", evidence_name)) if is_evidence_name(evidence_name) => {
+                QuarantineKind::Rebuilding(evidence_name.to_owned())
             }
             _ => QuarantineKind::Damaged,
         };
         Self {
             kind,
-            why: rest.trim().to_owned(),
+            reason: rest.trim().to_owned(),
         }
     }
 }
@@ -132,11 +135,11 @@ impl std::fmt::Display for Quarantine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.kind {
             QuarantineKind::Damaged => writeln!(f, "damaged")?,
-            QuarantineKind::Differs => writeln!(f, "differs")?,
+            QuarantineKind::Diverged => writeln!(f, "differs")?,
             QuarantineKind::Ahead => writeln!(f, "ahead")?,
-            QuarantineKind::Rebuilding(into) => writeln!(f, "rebuilding {into}")?,
+            QuarantineKind::Rebuilding(evidence_name) => writeln!(f, "rebuilding {evidence_name}")?,
         }
-        writeln!(f, "{}", self.why)
+        writeln!(f, "{}", self.reason)
     }
 }
 
@@ -148,31 +151,31 @@ impl std::fmt::Display for Quarantine {
 ///
 /// [`OpenError`]: it is in use, it holds no node, or the file system refused something.
 pub fn rebuild(dir: &Path) -> Result<PathBuf, OpenError> {
-    let failed = |source| OpenError::Io {
-        what: "cannot clear the data directory",
+    let io_error = |source| OpenError::Io {
+        action: "cannot clear the data directory",
         dir: dir.to_owned(),
         source,
     };
-    let has = |name: &str| dir.join(name).exists();
-    if !has(Quarantine::NOTE) && !CONTENT.iter().any(|name| has(name)) {
+    let exists = |name: &str| dir.join(name).exists();
+    if !exists(Quarantine::FILE_NAME) && !NODE_FILES.iter().any(|name| exists(name)) {
         return Err(OpenError::NoNode {
             dir: dir.to_owned(),
         });
     }
-    let _lock = folder::lock(dir)?;
-    let was = Quarantine::read(dir).map_err(failed)?;
-    let note = match was {
+    let _lock = data_dir::lock(dir)?;
+    let previous = Quarantine::read(dir).map_err(io_error)?;
+    let quarantine = match previous {
         Some(
-            note @ Quarantine {
+            quarantine @ Quarantine {
                 kind: QuarantineKind::Rebuilding(_),
                 ..
             },
-        ) => note,
-        Some(was) => rebuilding(dir, was.why),
-        None => rebuilding(dir, "rebuild requested by an operator".to_owned()),
+        ) => quarantine,
+        Some(previous) => new_rebuild(dir, previous.reason),
+        None => new_rebuild(dir, "rebuild requested by an operator".to_owned()),
     };
-    note.write(dir).map_err(failed)?;
-    finish(dir, &note).map_err(failed)
+    quarantine.write(dir).map_err(io_error)?;
+    finish_rebuild(dir, &quarantine).map_err(io_error)
 }
 
 /// Notes that the folder is to be rebuilt as [`rebuild`] does it, before it is opened again: for a
@@ -181,68 +184,71 @@ pub fn rebuild(dir: &Path) -> Result<PathBuf, OpenError> {
 /// # Errors
 ///
 /// What the disk said.
-pub fn rebuild_at_next_start(dir: &Path, why: &str) -> io::Result<PathBuf> {
-    let note = rebuilding(dir, why.to_owned());
-    note.write(dir)?;
-    Ok(match &note.kind {
-        QuarantineKind::Rebuilding(into) => dir.join(EVIDENCE).join(into),
-        _ => dir.join(EVIDENCE),
+pub fn rebuild_at_next_start(dir: &Path, reason: &str) -> io::Result<PathBuf> {
+    let quarantine = new_rebuild(dir, reason.to_owned());
+    quarantine.write(dir)?;
+    Ok(match &quarantine.kind {
+        QuarantineKind::Rebuilding(evidence_name) => dir.join(EVIDENCE_DIR).join(evidence_name),
+        _ => dir.join(EVIDENCE_DIR),
     })
 }
 
 /// The note of a rebuilding that begins now, into a folder that is not there yet.
-fn rebuilding(dir: &Path, why: String) -> Quarantine {
+fn new_rebuild(dir: &Path, reason: String) -> Quarantine {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let seconds = now.map_or(0, |since| since.as_secs());
-    let free = |name: &String| !dir.join(EVIDENCE).join(name).exists();
-    let into = (0..)
+    let seconds = now.map_or(0, |elapsed| elapsed.as_secs());
+    let is_unused = |name: &String| !dir.join(EVIDENCE_DIR).join(name).exists();
+    let evidence_name = (0..)
         .map(|count| match count {
             0 => seconds.to_string(),
             count => format!("{seconds}-{count}"),
         })
-        .find(free)
+        .find(is_unused)
         .unwrap_or_default();
     Quarantine {
-        kind: QuarantineKind::Rebuilding(into),
-        why,
+        kind: QuarantineKind::Rebuilding(evidence_name),
+        reason,
     }
 }
 
 /// Whether a node was ever taken out of this folder and its evidence is still there, or one is to
 /// be.
 pub fn has_evidence(dir: &Path) -> bool {
-    dir.join(EVIDENCE).exists() || is_being_rebuilt(dir)
+    dir.join(EVIDENCE_DIR).exists() || is_being_rebuilt(dir)
 }
 
 /// Whether the next start clears the folder: a rebuilding was noted, or was interrupted.
 pub fn is_being_rebuilt(dir: &Path) -> bool {
-    let note = Quarantine::read(dir).ok().flatten();
-    note.is_some_and(|note| matches!(note.kind, QuarantineKind::Rebuilding(_)))
+    let quarantine = Quarantine::read(dir).ok().flatten();
+    quarantine.is_some_and(|quarantine| matches!(quarantine.kind, QuarantineKind::Rebuilding(_)))
 }
 
 /// Goes on with a rebuilding that was noted. The note goes last.
-pub(crate) fn finish(dir: &Path, note: &Quarantine) -> io::Result<PathBuf> {
-    let QuarantineKind::Rebuilding(into) = &note.kind else {
+pub(crate) fn finish_rebuild(dir: &Path, quarantine: &Quarantine) -> io::Result<PathBuf> {
+    let QuarantineKind::Rebuilding(evidence_name) = &quarantine.kind else {
         return Err(io::Error::other("no rebuild is in progress"));
     };
-    let evidence = dir.join(EVIDENCE).join(into);
+    let evidence = dir.join(EVIDENCE_DIR).join(evidence_name);
     fs::create_dir_all(&evidence)?;
-    for name in CONTENT {
+    for name in NODE_FILES {
         match fs::rename(dir.join(name), evidence.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
     sync_dir(&evidence)?;
-    sync_dir(&dir.join(EVIDENCE))?;
-    fs::rename(dir.join(Quarantine::NOTE), evidence.join(Quarantine::NOTE))?;
+    sync_dir(&dir.join(EVIDENCE_DIR))?;
+    fs::rename(
+        dir.join(Quarantine::FILE_NAME),
+        evidence.join(Quarantine::FILE_NAME),
+    )?;
     sync_dir(&evidence)?;
     sync_dir(dir)?;
     Ok(evidence)
 }
 
 /// A folder's name as [`rebuild`] draws it: digits, and a count.
-fn is_evidence(name: &str) -> bool {
+fn is_evidence_name(name: &str) -> bool {
     !name.is_empty()
         && name
             .bytes()
@@ -254,57 +260,60 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_is_read_as_it_was_written_and_a_spoilt_one_means_the_worst() {
+    fn a_quarantine_file_round_trips_and_an_invalid_one_means_damaged() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Quarantine::read(dir.path()).unwrap(), None);
-        let differs = Quarantine::differs("the state differs at 7");
-        differs.write(dir.path()).unwrap();
-        assert_eq!(Quarantine::read(dir.path()).unwrap(), Some(differs.clone()));
+        let diverged = Quarantine::diverged("the state differs at 7");
+        diverged.write(dir.path()).unwrap();
+        assert_eq!(
+            Quarantine::read(dir.path()).unwrap(),
+            Some(diverged.clone())
+        );
         let damaged = Quarantine::damaged("a block is bad");
         damaged.write(dir.path()).unwrap();
-        differs.write(dir.path()).unwrap();
+        diverged.write(dir.path()).unwrap();
         assert_eq!(
             Quarantine::read(dir.path()).unwrap(),
             Some(damaged),
-            "the worse one stays"
+            "a milder quarantine does not replace it"
         );
-        for spoilt in ["", "differt\nx\n", "rebuilding ../..\n", "rebuilding \n"] {
-            fs::write(dir.path().join(Quarantine::NOTE), spoilt).unwrap();
+        for invalid in ["", "differt\nx\n", "rebuilding ../..\n", "rebuilding \n"] {
+            fs::write(dir.path().join(Quarantine::FILE_NAME), invalid).unwrap();
             let read = Quarantine::read(dir.path()).unwrap().unwrap();
-            assert_eq!(read.kind, QuarantineKind::Damaged, "{spoilt:?}");
+            assert_eq!(read.kind, QuarantineKind::Damaged, "{invalid:?}");
         }
     }
 
     #[test]
-    fn a_folder_is_cleared_into_evidence_even_if_the_process_ends_half_way() {
+    fn an_interrupted_rebuild_is_completed() {
         let dir = tempfile::tempdir().unwrap();
-        let here = |name: &str| dir.path().join(name);
+        let path = |name: &str| dir.path().join(name);
         assert!(matches!(rebuild(dir.path()), Err(OpenError::NoNode { .. })));
-        fs::write(here("FORMAT"), "trellis 1\n").unwrap();
+        fs::write(path("FORMAT"), "trellis 1\n").unwrap();
         for name in ["log", "state"] {
-            fs::create_dir(here(name)).unwrap();
-            fs::write(here(name).join("x"), name).unwrap();
+            fs::create_dir(path(name)).unwrap();
+            fs::write(path(name).join("x"), name).unwrap();
         }
         Quarantine::damaged("a block is bad")
             .write(dir.path())
             .unwrap();
 
         // It ended behind the first step.
-        let note = Quarantine {
+        let quarantine = Quarantine {
             kind: QuarantineKind::Rebuilding("17".into()),
-            why: "a block is bad".into(),
+            reason: "a block is bad".into(),
         };
-        note.write(dir.path()).unwrap();
-        fs::create_dir_all(here("evidence/17")).unwrap();
-        fs::rename(here("FORMAT"), here("evidence/17/FORMAT")).unwrap();
+        quarantine.write(dir.path()).unwrap();
+        fs::create_dir_all(path("evidence/17")).unwrap();
+        fs::rename(path("FORMAT"), path("evidence/17/FORMAT")).unwrap();
 
-        assert_eq!(rebuild(dir.path()).unwrap(), here("evidence/17"));
-        assert!(!here("log").exists() && !here(Quarantine::NOTE).exists());
+        assert_eq!(rebuild(dir.path()).unwrap(), path("evidence/17"));
+        assert!(!path("log").exists() && !path(Quarantine::FILE_NAME).exists());
         assert_eq!(
-            fs::read_to_string(here("evidence/17/state/x")).unwrap(),
+            fs::read_to_string(path("evidence/17/state/x")).unwrap(),
             "state"
         );
-        assert!(here("evidence/17/quarantine").exists());
+        assert!(path("evidence/17/quarantine").exists());
         assert!(has_evidence(dir.path()));
         assert!(matches!(rebuild(dir.path()), Err(OpenError::NoNode { .. })));
     }

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use trellis_consensus::raft::Entry;
-use trellis_consensus::{Loaded, Member, Membership, Payload, Position, StateStore as _};
+use trellis_consensus::{LoadedState, Member, Membership, Payload, Position, StateStore as _};
 use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Machine, Setting};
-use trellis_rpc::{ClusterId, queue::encode_leader};
+use trellis_rpc::{ClusterId, codec::encode_leader_command};
 
-use crate::folder::sync_dir;
+use crate::data_dir::sync_dir;
 use crate::id_gap::id_gap;
-use crate::log::{LogEngine, alone};
+use crate::log::{LogEngine, forced_commit_ops};
 use crate::{
-    OpenError, Opened, Quarantine, Store, StoreOptions, StoredIdentity, codec, is_being_rebuilt,
+    OpenError, OpenStore, Quarantine, Store, StoreOptions, StoredIdentity, codec, is_being_rebuilt,
 };
 
 /// Bytes of log that are read at once.
@@ -23,15 +23,15 @@ const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 
 /// A node that does not run, with all that it has: its state, and the whole log applied to it, whatever
 /// of that it knew to be committed. Keeps its data folder locked.
-pub struct Survivor {
+pub struct OfflineReplica {
     dir: PathBuf,
-    opened: Opened,
+    store: OpenStore,
     engine: Arc<dyn LogEngine>,
-    loaded: Loaded,
-    last: Position,
+    loaded: LoadedState,
+    last_position: Position,
 }
 
-impl Survivor {
+impl OfflineReplica {
     /// Reads the node in the data folder `dir`. What it says does not change.
     ///
     /// # Errors
@@ -45,37 +45,37 @@ impl Survivor {
         if !dir.join("FORMAT").exists() || !dir.join("log").exists() || is_being_rebuilt(dir) {
             return Err(no_node());
         }
-        let failed = |source| OpenError::Io {
-            what: "cannot read the log in",
+        let io_error = |source| OpenError::Io {
+            action: "cannot read the log in",
             dir: dir.to_owned(),
             source,
         };
         let mut engine = None;
-        let opened = Store::open_with(dir, options, |it| {
-            engine = Some(it.clone());
-            it
+        let store = Store::open_with(dir, options, |inner| {
+            engine = Some(inner.clone());
+            inner
         })?;
         let engine = engine.ok_or_else(no_node)?;
-        let mut loaded = opened.state.load().map_err(failed)?;
-        replay(engine.as_ref(), &mut loaded).map_err(failed)?;
-        let last = loaded.applied.ok_or_else(no_node)?;
+        let mut loaded = store.state.load().map_err(io_error)?;
+        replay(engine.as_ref(), &mut loaded).map_err(io_error)?;
+        let last_position = loaded.applied.ok_or_else(no_node)?;
         Ok(Self {
             dir: dir.to_owned(),
-            opened,
+            store,
             engine,
             loaded,
-            last,
+            last_position,
         })
     }
 
     /// Who it is.
     pub fn identity(&self) -> &StoredIdentity {
-        &self.opened.identity
+        &self.store.identity
     }
 
     /// The last entry of its log.
-    pub fn last(&self) -> Position {
-        self.last
+    pub fn last_position(&self) -> Position {
+        self.last_position
     }
 
     /// The newest membership that it has.
@@ -89,8 +89,8 @@ impl Survivor {
     }
 
     /// Why its state must not be relied upon, if a note in the folder says so.
-    pub fn quarantined(&self) -> Option<&str> {
-        self.opened.quarantined.as_deref()
+    pub fn quarantine_reason(&self) -> Option<&str> {
+        self.store.quarantine_reason.as_deref()
     }
 
     /// Whether it is quarantined because it has committed entries that its cluster has lost.
@@ -105,28 +105,28 @@ impl Survivor {
     /// # Errors
     ///
     /// What the disk said. It may have happened then.
-    pub fn go_on_alone(self) -> io::Result<ClusterId> {
-        let me = self.opened.identity.node;
-        let known = self.loaded.membership.members.get(&me);
-        let member = known.cloned().unwrap_or_else(|| Member {
-            id: me,
-            name: self.opened.identity.name.clone(),
+    pub fn force_new_cluster(self) -> io::Result<ClusterId> {
+        let node_id = self.store.identity.node;
+        let current_member = self.loaded.membership.members.get(&node_id);
+        let member = current_member.cloned().unwrap_or_else(|| Member {
+            id: node_id,
+            name: self.store.identity.name.clone(),
             address: String::new(),
         });
-        let term = self.last.term.max(self.opened.log.vote_term()) + 1;
+        let term = self.last_position.term.max(self.store.log.vote_term()) + 1;
         let position = Position {
             term,
-            leader: me,
-            index: self.last.index + 1,
+            leader: node_id,
+            index: self.last_position.index + 1,
         };
         let membership = Membership {
             position: Some(position),
-            voters: vec![BTreeSet::from([me])],
-            members: BTreeMap::from([(me, member)]),
+            voters: vec![BTreeSet::from([node_id])],
+            members: BTreeMap::from([(node_id, member)]),
         };
-        let entry = Entry::of_membership(position, &membership).map_err(codec::invalid)?;
+        let entry = Entry::from_membership(position, &membership).map_err(codec::invalid_data)?;
         // Nodes that join later may replay the log, so the change has to be an entry.
-        let skipped = Position {
+        let last_position = Position {
             index: position.index + 1,
             ..position
         };
@@ -135,21 +135,22 @@ impl Survivor {
             LeaderCommand::SkipIds(id_gap(self.machine())),
         ];
         let payload = Payload {
-            at: self.machine().now(),
+            timestamp: self.machine().now(),
             batches: Vec::new(),
-            leader: commands.iter().map(encode_leader).collect(),
+            leader_commands: commands.iter().map(encode_leader_command).collect(),
         };
         let cluster = ClusterId(rand::random_range(1..=u128::MAX));
         let identity = StoredIdentity {
             cluster: Some(cluster),
-            succeeds: self.opened.identity.cluster,
-            takes_in: true,
-            ..self.opened.identity.clone()
+            replaced_cluster: self.store.identity.cluster,
+            admits_initial_members: true,
+            ..self.store.identity.clone()
         };
-        let frames = [entry, Entry::of_payload(skipped, payload)].map(|entry| entry.to_bytes());
-        let mut steps = vec![identity.to_step()];
-        steps.extend(alone(skipped, &frames));
-        self.engine.write(&steps)?;
+        let frames =
+            [entry, Entry::from_payload(last_position, payload)].map(|entry| entry.to_bytes());
+        let mut ops = vec![identity.to_log_op()];
+        ops.extend(forced_commit_ops(last_position, &frames));
+        self.engine.write(&ops)?;
         self.end_quarantine()?;
         Ok(cluster)
     }
@@ -162,7 +163,8 @@ impl Survivor {
     pub fn finish_recovery(&self) -> io::Result<()> {
         let membership = self.membership();
         let is_last_write = membership.position.is_some_and(|position| {
-            (position.term, position.index + 1) == (self.last.term, self.last.index)
+            (position.term, position.index + 1)
+                == (self.last_position.term, self.last_position.index)
         });
         match is_last_write && membership.members.len() == 1 {
             true => self.end_quarantine(),
@@ -171,8 +173,8 @@ impl Survivor {
     }
 
     fn end_quarantine(&self) -> io::Result<()> {
-        if self.opened.quarantined.is_some() {
-            fs::remove_file(self.dir.join(Quarantine::NOTE))?;
+        if self.store.quarantine_reason.is_some() {
+            fs::remove_file(self.dir.join(Quarantine::FILE_NAME))?;
             sync_dir(&self.dir)?;
         }
         Ok(())
@@ -180,7 +182,7 @@ impl Survivor {
 }
 
 /// Applies what the log has and the state has not.
-fn replay(engine: &dyn LogEngine, loaded: &mut Loaded) -> io::Result<()> {
+fn replay(engine: &dyn LogEngine, loaded: &mut LoadedState) -> io::Result<()> {
     loop {
         let next = loaded.applied.map_or(0, |applied| applied.index + 1);
         let frames = engine.read(next..u64::MAX, CHUNK_BYTES)?;

@@ -8,10 +8,10 @@ use rocksdb::{BoundColumnFamily, DB, Error, ErrorKind, InfoLogger, LogLevel, Opt
 /// The first damage, or full disk, that an instance has met in the background; nothing else tells of
 /// which kind a background error was.
 #[derive(Clone, Default)]
-pub(crate) struct Troubles(Arc<OnceLock<String>>);
+pub(crate) struct BackgroundError(Arc<OnceLock<String>>);
 
-impl Troubles {
-    fn note(&self, line: &str) {
+impl BackgroundError {
+    fn observe_log_line(&self, line: &str) {
         if line.contains("Corruption: ") || line.contains("No space left on device") {
             // The first one is the cause of all others.
             let _ = self.0.set(line.to_owned());
@@ -21,9 +21,9 @@ impl Troubles {
 
 /// Options of an instance that writes nothing while nothing is asked of it: no periodic dumps, no
 /// info log of its own (warnings go to ours).
-pub(crate) fn instance_options() -> (Options, Troubles) {
-    let troubles = Troubles::default();
-    let noted = troubles.clone();
+pub(crate) fn instance_options() -> (Options, BackgroundError) {
+    let background_error = BackgroundError::default();
+    let observer = background_error.clone();
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -36,7 +36,7 @@ pub(crate) fn instance_options() -> (Options, Troubles) {
             let line = line.trim_end();
             match level {
                 LogLevel::Error | LogLevel::Fatal => {
-                    noted.note(line);
+                    observer.observe_log_line(line);
                     tracing::error!(line, "RocksDB");
                 }
                 LogLevel::Warn => tracing::warn!(line, "RocksDB"),
@@ -47,7 +47,7 @@ pub(crate) fn instance_options() -> (Options, Troubles) {
             }
         },
     ));
-    (options, troubles)
+    (options, background_error)
 }
 
 /// A family that the instance was opened with.
@@ -57,14 +57,14 @@ pub(crate) fn family<'a>(db: &'a DB, name: &str) -> io::Result<Arc<BoundColumnFa
 }
 
 /// A flush or compaction that failed in the background shows nowhere else until it is too late.
-pub(crate) fn health(db: &DB, troubles: &Troubles) -> io::Result<()> {
+pub(crate) fn check_health(db: &DB, background_error: &BackgroundError) -> io::Result<()> {
     match db.property_int_value(rocksdb::properties::BACKGROUND_ERRORS) {
         Ok(None | Some(0)) => Ok(()),
-        Ok(Some(count)) => Err(match troubles.0.get() {
-            Some(damage) if damage.contains("No space left on device") => {
-                io::Error::new(io::ErrorKind::StorageFull, damage.clone())
+        Ok(Some(count)) => Err(match background_error.0.get() {
+            Some(message) if message.contains("No space left on device") => {
+                io::Error::new(io::ErrorKind::StorageFull, message.clone())
             }
-            Some(damage) => io::Error::new(io::ErrorKind::InvalidData, damage.clone()),
+            Some(message) => io::Error::new(io::ErrorKind::InvalidData, message.clone()),
             None => io::Error::other(format!(
                 "RocksDB reported {count} background error(s); see its warnings in the log"
             )),
@@ -77,12 +77,12 @@ pub(crate) fn health(db: &DB, troubles: &Troubles) -> io::Result<()> {
 /// does not know of, and what the disk can't read any more are damage as well.
 pub(crate) fn open_error(error: Error) -> io::Error {
     let unreadable = ["No such file or directory", "Input/output error"];
-    let damage = match error.kind() {
+    let is_damage = match error.kind() {
         ErrorKind::Corruption | ErrorKind::NotFound | ErrorKind::InvalidArgument => true,
-        ErrorKind::IOError => unreadable.iter().any(|why| error.as_ref().contains(why)),
+        ErrorKind::IOError => unreadable.iter().any(|text| error.as_ref().contains(text)),
         _ => false,
     };
-    match damage {
+    match is_damage {
         true => io::Error::new(io::ErrorKind::InvalidData, error.into_string()),
         false => io_error(error),
     }

@@ -2,37 +2,37 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::failure::Failure;
-use crate::folder::{self, FolderLock};
+use crate::data_dir::{self, DirLock};
+use crate::failure::FailureLatch;
 use crate::free_space::free_space;
-use crate::gate::Gate;
 use crate::identity::{IdentityStore, StoredIdentity};
-use crate::log::{LogEngine, LogStore, Segments};
-use crate::state::{Pointer, StateMirror};
-use crate::{OpenError, Quarantine, QuarantineKind, StoreOptions, private, quarantine};
+use crate::log::{LogEngine, LogStore, SegmentLog};
+use crate::state::{CurrentFile, RocksStateStore};
+use crate::watermarks::Watermarks;
+use crate::{OpenError, Quarantine, QuarantineKind, StoreOptions, permissions, quarantine};
 
 /// A node's data folder.
 pub struct Store;
 
 /// An open data folder. It is locked as long as this lives.
-pub struct Opened {
+pub struct OpenStore {
     /// Who the node is.
     pub identity: StoredIdentity,
     /// The raft log.
     pub log: LogStore,
     /// The mirror of the machine.
-    pub state: Arc<StateMirror>,
+    pub state: Arc<RocksStateStore>,
     /// Changes who the node is.
-    pub meta: IdentityStore,
+    pub identity_store: IdentityStore,
     /// Why the state must not be relied upon, if a note in the folder says so.
-    pub quarantined: Option<String>,
+    pub quarantine_reason: Option<String>,
     /// Keeps everybody else out. Dropped last of what is in here.
     pub lock: StoreLock,
 }
 
 /// Keeps other processes out of the data folder.
 pub struct StoreLock {
-    _lock: FolderLock,
+    _lock: DirLock,
 }
 
 impl Store {
@@ -45,13 +45,13 @@ impl Store {
     /// [`OpenError`]: in use, of a newer format, quarantined because it was damaged before,
     /// damaged (then it is quarantined from now on), or refused by the file system. Nothing else
     /// was changed then.
-    pub fn open(dir: &Path, options: StoreOptions) -> Result<Opened, OpenError> {
-        if let Ok(Some(note)) = Quarantine::read(dir)
-            && note.kind == QuarantineKind::Ahead
+    pub fn open(dir: &Path, options: StoreOptions) -> Result<OpenStore, OpenError> {
+        if let Ok(Some(quarantine)) = Quarantine::read(dir)
+            && quarantine.kind == QuarantineKind::Ahead
         {
             return Err(OpenError::Quarantined {
                 dir: dir.to_owned(),
-                why: note.advice(),
+                reason: quarantine.advice(),
             });
         }
         Self::open_with(dir, options, |engine| engine)
@@ -63,38 +63,38 @@ impl Store {
         dir: &Path,
         options: StoreOptions,
         wrap: impl FnOnce(Arc<dyn LogEngine>) -> Arc<dyn LogEngine>,
-    ) -> Result<Opened, OpenError> {
-        let lock = folder::lock_made(dir)?;
-        private::make_private(dir);
-        let quarantined = look_for_quarantine(dir)?;
-        let opened = Self::open_locked(dir, options, wrap, lock, quarantined);
-        if let Err(OpenError::LogDamaged { detail: why, .. }) = &opened {
-            note_damage(dir, format!("the raft log is damaged: {why}"));
+    ) -> Result<OpenStore, OpenError> {
+        let lock = data_dir::create_and_lock(dir)?;
+        permissions::make_private(dir);
+        let quarantine_reason = check_quarantine(dir)?;
+        let result = Self::open_locked(dir, options, wrap, lock, quarantine_reason);
+        if let Err(OpenError::LogDamaged { detail: reason, .. }) = &result {
+            quarantine_as_damaged(dir, format!("the raft log is damaged: {reason}"));
         }
-        if let Err(OpenError::StateDamaged { detail: why, .. }) = &opened {
-            note_damage(dir, format!("the state is damaged: {why}"));
+        if let Err(OpenError::StateDamaged { detail: reason, .. }) = &result {
+            quarantine_as_damaged(dir, format!("the state is damaged: {reason}"));
         }
-        opened
+        result
     }
 
     fn open_locked(
         dir: &Path,
         options: StoreOptions,
         wrap: impl FnOnce(Arc<dyn LogEngine>) -> Arc<dyn LogEngine>,
-        lock: FolderLock,
-        quarantined: Option<String>,
-    ) -> Result<Opened, OpenError> {
-        let format = folder::claim(dir)?;
+        lock: DirLock,
+        quarantine_reason: Option<String>,
+    ) -> Result<OpenStore, OpenError> {
+        let format = data_dir::open_format(dir)?;
         let options = match free_space(dir) {
-            Ok(space) => options.on_volume(space.total),
+            Ok(space) => options.scaled_to_volume(space.total),
             Err(_) => options,
         };
-        let failure = Failure::new(&options, Some(dir.to_owned()));
-        let gate = Arc::new(Gate::new());
+        let failure = FailureLatch::new(&options, Some(dir.to_owned()));
+        let watermarks = Arc::new(Watermarks::new());
 
-        let log_failed = |error| failed(dir, "cannot open the log in", error, Part::Log);
-        let engine = Segments::open(&dir.join("log"), &options.log).map_err(log_failed)?;
-        let is_new = IdentityStore::is_new(&engine).map_err(log_failed)?;
+        let log_error = |error| to_open_error(dir, "cannot open the log in", error, StorePart::Log);
+        let engine = SegmentLog::open(&dir.join("log"), &options.log).map_err(log_error)?;
+        let is_new = IdentityStore::is_new(&engine).map_err(log_error)?;
         if is_new && dir.join("state/CURRENT").exists() {
             // The state is made after the first write of the log. An empty log beside it would be
             // a node that has forgotten its votes.
@@ -104,57 +104,63 @@ impl Store {
             });
         }
         let engine = wrap(Arc::new(engine));
-        let log = LogStore::open(engine.clone(), options.log, failure.clone(), gate.clone())
-            .map_err(log_failed)?;
-        let meta = IdentityStore::open(engine, log.clone(), failure.clone(), log_failed)?;
+        let log = LogStore::open(
+            engine.clone(),
+            options.log,
+            failure.clone(),
+            watermarks.clone(),
+        )
+        .map_err(log_error)?;
+        let identity_store = IdentityStore::open(engine, log.clone(), failure.clone(), log_error)?;
 
-        let state_failed = |error| failed(dir, "cannot open the state in", error, Part::State);
-        let state_folder = dir.join("state");
-        let state = StateMirror::open(
-            &state_folder,
+        let state_error =
+            |error| to_open_error(dir, "cannot open the state in", error, StorePart::State);
+        let state_dir = dir.join("state");
+        let state = RocksStateStore::open(
+            &state_dir,
             &dir.join("snapshots"),
             log.purged_index(),
             format,
             options.state,
             failure,
-            gate,
+            watermarks,
         )
-        .map_err(state_failed)?;
-        let pointer = Pointer::read(&state_folder).map_err(state_failed)?;
-        check_together(&log, &state, pointer).map_err(|detail| OpenError::LogDamaged {
+        .map_err(state_error)?;
+        let current = CurrentFile::read(&state_dir).map_err(state_error)?;
+        check_log_matches_state(&log, &state, current).map_err(|detail| OpenError::LogDamaged {
             dir: dir.to_owned(),
             detail,
         })?;
 
-        Ok(Opened {
-            identity: meta.get(),
+        Ok(OpenStore {
+            identity: identity_store.get(),
             log,
             state: Arc::new(state),
-            meta,
-            quarantined,
+            identity_store,
+            quarantine_reason,
             lock: StoreLock { _lock: lock },
         })
     }
 }
 
 /// What a note in the folder says; `Some` if it may be opened all the same.
-fn look_for_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
-    let failed = |source| OpenError::Io {
-        what: "cannot read the quarantine file in",
+fn check_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
+    let io_error = |source| OpenError::Io {
+        action: "cannot read the quarantine file in",
         dir: dir.to_owned(),
         source,
     };
-    let Some(note) = Quarantine::read(dir).map_err(failed)? else {
+    let Some(quarantine) = Quarantine::read(dir).map_err(io_error)? else {
         return Ok(None);
     };
-    match note.kind {
+    match quarantine.kind {
         QuarantineKind::Damaged => Err(OpenError::Quarantined {
             dir: dir.to_owned(),
-            why: note.advice(),
+            reason: quarantine.advice(),
         }),
-        QuarantineKind::Differs | QuarantineKind::Ahead => Ok(Some(note.why)),
+        QuarantineKind::Diverged | QuarantineKind::Ahead => Ok(Some(quarantine.reason)),
         QuarantineKind::Rebuilding(_) => {
-            let evidence = quarantine::finish(dir, &note).map_err(failed)?;
+            let evidence = quarantine::finish_rebuild(dir, &quarantine).map_err(io_error)?;
             tracing::warn!(
                 evidence = %evidence.display(),
                 "rebuilding this node: its data was moved aside, and it starts as a new node"
@@ -165,63 +171,63 @@ fn look_for_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
 }
 
 /// So that the next start does not try its luck with it.
-fn note_damage(dir: &Path, why: String) {
-    if let Err(error) = Quarantine::damaged(why).write(dir) {
+fn quarantine_as_damaged(dir: &Path, reason: String) {
+    if let Err(error) = Quarantine::damaged(reason).write(dir) {
         // The next start finds the damage again.
         tracing::error!(%error, "cannot record the quarantine");
     }
 }
 
 /// Which half of the folder something is wrong with.
-enum Part {
+enum StorePart {
     Log,
     State,
 }
 
-fn failed(dir: &Path, what: &'static str, error: io::Error, part: Part) -> OpenError {
+fn to_open_error(dir: &Path, action: &'static str, error: io::Error, part: StorePart) -> OpenError {
     let dir = dir.to_owned();
     if error.kind() != io::ErrorKind::InvalidData {
         return OpenError::Io {
-            what,
+            action,
             dir,
             source: error,
         };
     }
     let detail = error.to_string();
     match part {
-        Part::Log => OpenError::LogDamaged { dir, detail },
-        Part::State => OpenError::StateDamaged { dir, detail },
+        StorePart::Log => OpenError::LogDamaged { dir, detail },
+        StorePart::State => OpenError::StateDamaged { dir, detail },
     }
 }
 
 /// The state is never written beyond the log on disk, and the log is never purged beyond the state.
 /// If that is not so something is lost that this node has acknowledged; to go on would be to vote
 /// with a gap (faults 33, 37).
-fn check_together(
+fn check_log_matches_state(
     log: &LogStore,
-    state: &StateMirror,
-    pointer: Option<Pointer>,
+    state: &RocksStateStore,
+    current: Option<CurrentFile>,
 ) -> Result<(), String> {
     let (applied, last) = (state.durable_index(), log.last_index());
-    let installed = pointer.and_then(|pointer| pointer.installed);
+    let installed = current.and_then(|current| current.installed_index);
     if applied > last.max(installed) {
         return Err(format!(
             "it ends with entry {}, but the state has applied entry {}",
-            shown(last),
-            shown(applied)
+            format_index(last),
+            format_index(applied)
         ));
     }
     let purged = log.purged_index();
     if purged > applied {
         return Err(format!(
             "it begins after entry {}, but the state has applied only entry {}",
-            shown(purged),
-            shown(applied)
+            format_index(purged),
+            format_index(applied)
         ));
     }
     Ok(())
 }
 
-fn shown(index: Option<u64>) -> String {
+fn format_index(index: Option<u64>) -> String {
     index.map_or("none".to_owned(), |index| index.to_string())
 }

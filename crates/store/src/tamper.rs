@@ -6,17 +6,17 @@ use std::path::Path;
 
 use rocksdb::{DB, IteratorMode, Options};
 use trellis_queue::{Machine, Row};
-use trellis_rpc::queue::{decode_row, encode_row};
+use trellis_rpc::codec::{decode_row, encode_row};
 
 use crate::codec;
-use crate::folder;
+use crate::data_dir;
 use crate::rocks;
-use crate::state::Pointer;
+use crate::state::CurrentFile;
 
 const FAMILIES: [&str; 7] = [
     "default", "meta", "tubes", "jobs", "bodies", "origins", "waits",
 ];
-const ROWS: [&str; 5] = ["tubes", "origins", "jobs", "waits", "default"];
+const ROW_FAMILIES: [&str; 5] = ["tubes", "origins", "jobs", "waits", "default"];
 
 /// Leaves in the log of the stopped node in `dir` what a power cut leaves of a write that was never
 /// acknowledged: of its sectors those that are true.
@@ -24,9 +24,9 @@ const ROWS: [&str; 5] = ["tubes", "origins", "jobs", "waits", "default"];
 /// # Errors
 ///
 /// The folder is in use, its log has no room for so many sectors, or the disk's.
-pub fn tear_the_log(dir: &Path, written: &[bool]) -> io::Result<()> {
-    let _lock = folder::lock(dir).map_err(io::Error::other)?;
-    crate::log::tear(&dir.join("log"), written)
+pub fn inject_torn_write(dir: &Path, written: &[bool]) -> io::Result<()> {
+    let _lock = data_dir::lock(dir).map_err(io::Error::other)?;
+    crate::log::inject_torn_write(&dir.join("log"), written)
 }
 
 /// With good checksums and a good digest, so that only a comparison with other replicas can find
@@ -36,23 +36,23 @@ pub fn tear_the_log(dir: &Path, written: &[bool]) -> io::Result<()> {
 /// # Errors
 ///
 /// The folder is in use or holds no job, or the disk's.
-pub fn change_a_priority(dir: &Path) -> io::Result<u64> {
-    let _lock = folder::lock(dir).map_err(io::Error::other)?;
+pub fn corrupt_job_priority(dir: &Path) -> io::Result<u64> {
+    let _lock = data_dir::lock(dir).map_err(io::Error::other)?;
     let state = dir.join("state");
-    let pointer = Pointer::read(&state)?.ok_or_else(|| codec::invalid("no state"))?;
-    let (options, path) = (Options::default(), pointer.path(&state));
+    let current = CurrentFile::read(&state)?.ok_or_else(|| codec::invalid_data("no state"))?;
+    let (options, path) = (Options::default(), current.generation_path(&state));
     let families = DB::list_cf(&options, &path).map_err(rocks::open_error)?;
     let db = DB::open_cf(&options, &path, families).map_err(rocks::open_error)?;
     let meta = &rocks::family(&db, "meta")?;
     let jobs = &rocks::family(&db, "jobs")?;
     let mut rows = Vec::new();
     let machine = db.get_cf(meta, "machine").map_err(rocks::io_error)?;
-    let machine = machine.ok_or_else(|| codec::invalid("no machine"))?;
-    rows.push(decode_row(&machine).map_err(codec::invalid)?);
-    for name in ROWS {
+    let machine = machine.ok_or_else(|| codec::invalid_data("no machine"))?;
+    rows.push(decode_row(&machine).map_err(codec::invalid_data)?);
+    for name in ROW_FAMILIES {
         for item in db.iterator_cf(&rocks::family(&db, name)?, IteratorMode::Start) {
             let (_, row) = item.map_err(rocks::io_error)?;
-            rows.push(decode_row(&row).map_err(codec::invalid)?);
+            rows.push(decode_row(&row).map_err(codec::invalid_data)?);
         }
     }
     let job = rows.iter_mut().find_map(|row| match row {
@@ -62,7 +62,7 @@ pub fn change_a_priority(dir: &Path) -> io::Result<u64> {
     let job = job.ok_or_else(|| io::Error::other("no job in the state on disk yet"))?;
     job.priority.0 ^= 1;
     let changed = job.clone();
-    let machine = Machine::load(rows).map_err(|bad| codec::invalid(bad.0))?;
+    let machine = Machine::load(rows).map_err(|error| codec::invalid_data(error.0))?;
     db.put_cf(
         jobs,
         changed.id.0.to_be_bytes(),

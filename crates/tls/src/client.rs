@@ -13,7 +13,7 @@ use rustls::{
     pki_types::ServerName,
 };
 
-use crate::{describe, outgoing, pair::certificates, provider};
+use crate::{certificates::parse_certificates, crypto_provider, describe, outgoing};
 
 /// Performs a blocking handshake with `host`, trusting the CAs in the file `ca`, or by default those of the system.
 pub fn connect_blocking(
@@ -22,7 +22,7 @@ pub fn connect_blocking(
     ca: Option<&Path>,
 ) -> io::Result<impl Read + Write + use<>> {
     let config = match ca {
-        Some(path) => trusting(path),
+        Some(path) => config_with_ca(path),
         None => outgoing(),
     };
     let config = Arc::new(config.map_err(io::Error::other)?);
@@ -36,12 +36,12 @@ pub fn connect_blocking(
     Ok(StreamOwned::new(connection, socket))
 }
 
-fn trusting(path: &Path) -> Result<ClientConfig, String> {
+fn config_with_ca(path: &Path) -> Result<ClientConfig, String> {
     let file =
         fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates(path, &file)?);
-    let builder = ClientConfig::builder_with_provider(provider())
+    roots.add_parsable_certificates(parse_certificates(path, &file)?);
+    let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
@@ -52,7 +52,7 @@ pub fn handshake_failure(error: &io::Error) -> Option<String> {
     let reason = match error.get_ref()?.downcast_ref::<Error>()? {
         Error::InvalidCertificate(reason) => reason,
         Error::InvalidMessage(_) => return Some("this port does not use TLS".to_owned()),
-        _ => return Some(describe::failure(error).0),
+        _ => return Some(describe::handshake_error(error).0),
     };
     let cause = match reason {
         CertificateError::UnknownIssuer => {
@@ -65,7 +65,9 @@ pub fn handshake_failure(error: &io::Error) -> Option<String> {
         other if format!("{other:?}").contains("CaUsedAsEndEntity") => {
             "is a CA certificate; create a self-signed one with basicConstraints=CA:FALSE"
         }
-        other if format!("{other:?}").contains("UnsupportedCertVersion") => describe::OLD_VERSION,
+        other if format!("{other:?}").contains("UnsupportedCertVersion") => {
+            describe::OLD_VERSION_HINT
+        }
         other => return Some(format!("the server's certificate is not valid: {other}")),
     };
     Some(format!("the server's certificate {cause}"))

@@ -7,14 +7,15 @@ use x509_parser::{
 };
 
 /// Names of a certificate that a line of log has room for.
-const NAMES_SHOWN: usize = 4;
+const LOGGED_NAMES_MAX: usize = 4;
 
 /// Completes a sentence about a certificate, such as one that `openssl x509 -req` issued without extensions.
-pub(crate) const OLD_VERSION: &str =
+pub(crate) const OLD_VERSION_HINT: &str =
     "is not X.509 version 3; issue it again with a subjectAltName extension";
 
 pub(crate) fn is_old_version(der: &CertificateDer<'_>) -> bool {
-    X509Certificate::from_der(der).is_ok_and(|(_, it)| it.version() != X509Version::V3)
+    X509Certificate::from_der(der)
+        .is_ok_and(|(_, certificate)| certificate.version() != X509Version::V3)
 }
 
 /// The size in bits of a certificate's key, if it is an RSA key.
@@ -27,35 +28,35 @@ pub(crate) fn rsa_bits(der: &CertificateDer<'_>) -> Option<usize> {
 }
 
 /// For whom a certificate is, and who issued it.
-pub(crate) fn certificate(der: &CertificateDer<'_>) -> String {
+pub(crate) fn summary(der: &CertificateDer<'_>) -> String {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else {
         return "an unreadable certificate".to_owned();
     };
-    let names = names(&certificate);
-    let mut shown = match names.len() {
-        0 => name(certificate.subject()),
+    let names = alternative_names(&certificate);
+    let mut subject = match names.len() {
+        0 => display_name(certificate.subject()),
         _ => names
             .iter()
-            .take(NAMES_SHOWN)
+            .take(LOGGED_NAMES_MAX)
             .cloned()
             .collect::<Vec<_>>()
             .join(", "),
     };
-    if names.len() > NAMES_SHOWN {
-        shown.push_str(", …");
+    if names.len() > LOGGED_NAMES_MAX {
+        subject.push_str(", …");
     }
     format!(
-        "the certificate for {shown} (issued by {})",
-        name(certificate.issuer())
+        "the certificate for {subject} (issued by {})",
+        display_name(certificate.issuer())
     )
 }
 
-fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
-    let alternative = certificate.subject_alternative_name().ok().flatten();
-    let names = alternative
+fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let extension = certificate.subject_alternative_name().ok().flatten();
+    let names = extension
         .iter()
         .flat_map(|names| &names.value.general_names);
-    let shown = names.filter_map(|name| match name {
+    let printable = names.filter_map(|name| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {
             Ok(v4) => Some(std::net::Ipv4Addr::from(v4).to_string()),
@@ -65,10 +66,10 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
         },
         _ => None,
     });
-    shown.collect()
+    printable.collect()
 }
 
-fn name(name: &X509Name<'_>) -> String {
+fn display_name(name: &X509Name<'_>) -> String {
     match name.to_string() {
         empty if empty.is_empty() => "an empty name".to_owned(),
         name => name,
@@ -86,7 +87,7 @@ pub(crate) fn validity(der: &CertificateDer<'_>) -> Option<(i64, i64)> {
 }
 
 /// Subject and issuer as they stand in a certificate.
-pub(crate) fn parties(der: &CertificateDer<'_>) -> Option<(Vec<u8>, Vec<u8>)> {
+pub(crate) fn subject_and_issuer(der: &CertificateDer<'_>) -> Option<(Vec<u8>, Vec<u8>)> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     Some((
         certificate.subject().as_raw().to_vec(),
@@ -95,7 +96,7 @@ pub(crate) fn parties(der: &CertificateDer<'_>) -> Option<(Vec<u8>, Vec<u8>)> {
 }
 
 /// A moment in seconds since 1970, as people write it.
-pub(crate) fn moment(seconds: i64) -> String {
+pub(crate) fn format_time(seconds: i64) -> String {
     match ASN1Time::from_timestamp(seconds) {
         Ok(time) => time.to_string(),
         Err(_) => format!("{seconds} s after 1970"),
@@ -103,53 +104,55 @@ pub(crate) fn moment(seconds: i64) -> String {
 }
 
 /// Why `der` is not accepted.
-pub(crate) fn refusal(der: &CertificateDer<'_>, error: &Error) -> String {
-    let what = certificate(der);
-    let (begin, end) = validity(der).unwrap_or_default();
-    let Error::InvalidCertificate(why) = error else {
-        return format!("{what} was rejected: {error}");
+pub(crate) fn rejection_reason(der: &CertificateDer<'_>, error: &Error) -> String {
+    let description = summary(der);
+    let (not_before, not_after) = validity(der).unwrap_or_default();
+    let Error::InvalidCertificate(cause) = error else {
+        return format!("{description} was rejected: {error}");
     };
-    match why {
+    match cause {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             format!(
-                "{what}, or a certificate in its chain, has expired: it was valid until {}",
-                moment(end)
+                "{description}, or a certificate in its chain, has expired: it was valid until {}",
+                format_time(not_after)
             )
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             format!(
-                "{what} is not valid before {}: check this machine's clock",
-                moment(begin)
+                "{description} is not valid before {}: check this machine's clock",
+                format_time(not_before)
             )
         }
-        CertificateError::UnknownIssuer => format!("{what} was not issued by a CA in ca.crt"),
+        CertificateError::UnknownIssuer => {
+            format!("{description} was not issued by a CA in ca.crt")
+        }
         CertificateError::BadSignature => {
-            format!("{what} is not signed by the CA in ca.crt that has its issuer's name")
+            format!("{description} is not signed by the CA in ca.crt that has its issuer's name")
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             format!(
-                "{what} is a client certificate: its extended key usage lacks server authentication"
+                "{description} is a client certificate: its extended key usage lacks server authentication"
             )
         }
         CertificateError::NotValidForNameContext { expected, .. } => {
-            format!("{what} is not valid for {}", expected.to_str())
+            format!("{description} is not valid for {}", expected.to_str())
         }
         CertificateError::NotValidForName => {
-            format!("{what} is not valid for any of the required names")
+            format!("{description} is not valid for any of the required names")
         }
-        other => format!("{what} was rejected: {other}"),
+        other => format!("{description} was rejected: {other}"),
     }
 }
 
 /// Why a handshake failed, when it was not this side that refused a certificate; and whether the other side seems to know
 /// no TLS at all.
-pub(crate) fn failure(error: &std::io::Error) -> (String, bool) {
+pub(crate) fn handshake_error(error: &std::io::Error) -> (String, bool) {
     let inner = error
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<Error>());
     match inner {
         Some(Error::AlertReceived(alert)) => {
-            let theirs = match alert {
+            let verb = match alert {
                 AlertDescription::UnknownCA => "does not know the CA of",
                 AlertDescription::CertificateExpired => "reports the expiry of",
                 AlertDescription::CertificateRequired => "requires",
@@ -165,7 +168,7 @@ pub(crate) fn failure(error: &std::io::Error) -> (String, bool) {
             };
             (
                 format!(
-                    "the other side {theirs} this side's certificate ({alert:?}); see its log for details"
+                    "the other side {verb} this side's certificate ({alert:?}); see its log for details"
                 ),
                 false,
             )

@@ -3,33 +3,33 @@
 //! This is the only crate that uses rustls or *ring*, so changing the cryptography provider affects no other. It is
 //! independent of the protocol that a port serves.
 
-mod aside;
+mod certificates;
 mod client;
 mod describe;
+mod handshake_pool;
 mod limited_log;
+mod metrics;
 mod outgoing;
-mod pair;
 mod peers;
 mod pem;
-mod port;
+mod reload;
 mod secret;
 mod self_signed;
 mod server;
 mod socket;
 mod stream;
-mod watched;
 
-pub use aside::Handshakes;
+pub use certificates::crypto_provider;
 pub use client::{connect_blocking, handshake_failure};
+pub use handshake_pool::HandshakePool;
 pub use limited_log::RateLimitedLog;
+pub use metrics::{PortMetrics, PortMonitor};
 pub use outgoing::{outgoing, outgoing_without_roots};
-pub use pair::provider;
-pub use peers::{NoTls, PeerTls};
+pub use peers::{HandshakeError, PeerTls};
 pub use pem::normalize_pem;
-pub use port::{PortFigures, PortState};
+pub use reload::Reloadable;
 pub use rustls::ClientConfig;
-pub use secret::{hmac_sha256, is_same, sha256};
-pub use server::{ClientCertificates, ServerTls, begins_with_tls};
+pub use secret::{constant_time_eq, hmac_sha256, sha256};
+pub use server::{ClientCertificates, ServerTls, starts_with_tls};
 pub use socket::TlsSocket;
-pub use stream::{Mode, ServerStream};
-pub use watched::Watched;
+pub use stream::{ServerStream, TlsMode};

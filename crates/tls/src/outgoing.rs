@@ -3,7 +3,7 @@ use std::{env, fs, path::Path, sync::Arc};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_platform_verifier::Verifier;
 
-use crate::{pair::certificates, provider, self_signed::AllowSelfSigned};
+use crate::{certificates::parse_certificates, crypto_provider, self_signed::AllowSelfSigned};
 
 /// For a client of servers on the internet: their certificates come from an authority that this machine trusts (its
 /// `/etc/ssl/certs`, or the file that `SSL_CERT_FILE` names).
@@ -12,20 +12,20 @@ use crate::{pair::certificates, provider, self_signed::AllowSelfSigned};
 ///
 /// The machine trusts nobody.
 pub fn outgoing() -> Result<ClientConfig, String> {
-    let versions = ClientConfig::builder_with_provider(Arc::clone(&provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    let inner = Verifier::new(provider())
+    let inner = Verifier::new(crypto_provider())
         .map_err(|error| format!("cannot load the system's trusted certificates: {error}"))?;
     let trusted = env::var_os("SSL_CERT_FILE").and_then(|path| {
         let path = Path::new(&path);
-        certificates(path, &fs::read(path).ok()?).ok()
+        parse_certificates(path, &fs::read(path).ok()?).ok()
     });
     let verifier = AllowSelfSigned {
         inner,
         trusted: trusted.unwrap_or_default(),
     };
-    Ok(versions
+    Ok(builder
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth())
@@ -37,10 +37,10 @@ pub fn outgoing() -> Result<ClientConfig, String> {
 ///
 /// The provider supports no safe protocol version.
 pub fn outgoing_without_roots() -> Result<ClientConfig, String> {
-    let versions = ClientConfig::builder_with_provider(Arc::clone(&provider()))
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
-    Ok(versions
+    Ok(builder
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth())
 }

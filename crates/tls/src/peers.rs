@@ -25,43 +25,44 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::{
-    PortState, Watched, describe,
-    pair::{self, Authorities, Pair},
-    port::Ends,
+    PortMonitor, Reloadable,
+    certificates::{self, CertifiedPair, TrustedCas},
+    describe,
+    metrics::Expiring,
 };
 
 /// TLS between equals: both sides show a certificate, and both look at the other's in the same way. Clones are the same.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
-    set: Watched<Set>,
-    names: Arc<[ServerName<'static>]>,
-    state: PortState,
+    material: Reloadable<TlsMaterial>,
+    allowed_names: Arc<[ServerName<'static>]>,
+    monitor: PortMonitor,
 }
 
 #[derive(Debug)]
-struct Set {
-    pair: Pair,
-    authorities: Authorities,
+struct TlsMaterial {
+    pair: CertifiedPair,
+    cas: TrustedCas,
 }
 
-impl Ends for Set {
-    fn ends(&self) -> i64 {
-        self.pair.ends.min(self.authorities.ends)
+impl Expiring for TlsMaterial {
+    fn expires_at(&self) -> i64 {
+        self.pair.expires_at.min(self.cas.expires_at)
     }
 }
 
 /// Why there is no TLS with somebody.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NoTls {
+pub struct HandshakeError {
     /// In words.
-    pub why: String,
+    pub reason: String,
     /// The other side seems to know no TLS at all.
-    pub is_plain: bool,
+    pub peer_is_plaintext: bool,
 }
 
-impl fmt::Display for NoTls {
+impl fmt::Display for HandshakeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.why)
+        f.write_str(&self.reason)
     }
 }
 
@@ -72,23 +73,32 @@ impl PeerTls {
     /// # Errors
     ///
     /// What is wrong with the files, or which name is none.
-    pub fn open(folder: PathBuf, names: &[String]) -> Result<Self, String> {
-        let names = names
+    pub fn open(dir: PathBuf, allowed_names: &[String]) -> Result<Self, String> {
+        let allowed_names = allowed_names
             .iter()
-            .map(|name| host(name))
+            .map(|name| parse_server_name(name))
             .collect::<Result<_, _>>()?;
-        let files = [pair::CERTIFICATE, pair::KEY, pair::AUTHORITIES].map(|file| folder.join(file));
-        let set = Watched::new("TLS between nodes", files.to_vec(), {
-            let folder = folder.clone();
-            move |files| Set::read(&folder, files)
+        let files = [
+            certificates::CERTIFICATE_FILE,
+            certificates::KEY_FILE,
+            certificates::CA_FILE,
+        ]
+        .map(|file| dir.join(file));
+        let material = Reloadable::new("TLS between nodes", files.to_vec(), {
+            let dir = dir.clone();
+            move |files| TlsMaterial::parse(&dir, files)
         })?;
-        let state = PortState::new("peers", &folder, &set);
-        Ok(Self { set, names, state })
+        let monitor = PortMonitor::new("peers", &dir, &material);
+        Ok(Self {
+            material,
+            allowed_names,
+            monitor,
+        })
     }
 
     /// For metrics.
-    pub fn state(&self) -> &PortState {
-        &self.state
+    pub fn monitor(&self) -> &PortMonitor {
+        &self.monitor
     }
 
     /// Greets whoever was called at `host`, a name or an address. Returns when the other side has accepted this one's
@@ -97,40 +107,40 @@ impl PeerTls {
     /// # Errors
     ///
     /// Why not.
-    pub async fn connect<S>(&self, host: &str, stream: S) -> Result<TlsStream<S>, NoTls>
+    pub async fn connect<S>(&self, host: &str, stream: S) -> Result<TlsStream<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let called = self::host(host).map_err(|why| NoTls {
-            why,
-            is_plain: false,
+        let server_name = self::parse_server_name(host).map_err(|reason| HandshakeError {
+            reason,
+            peer_is_plaintext: false,
         })?;
-        let (verifier, said) = self.verifier();
-        let set = self.set.get();
-        let config =
-            ClientConfig::builder_with_provider(pair::provider()).with_protocol_versions(&[&TLS13]);
-        let config = config.map_err(|error| NoTls {
-            why: error.to_string(),
-            is_plain: false,
+        let (verifier, rejection) = self.verifier();
+        let material = self.material.get();
+        let config = ClientConfig::builder_with_provider(certificates::crypto_provider())
+            .with_protocol_versions(&[&TLS13]);
+        let config = config.map_err(|error| HandshakeError {
+            reason: error.to_string(),
+            peer_is_plaintext: false,
         })?;
-        let key = SingleCertAndKey::from(Arc::clone(&set.pair.key));
+        let key = SingleCertAndKey::from(Arc::clone(&material.pair.key));
         let mut config = config
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(Arc::new(key));
-        config.alpn_protocols = vec![HTTP2.to_vec()];
+        config.alpn_protocols = vec![ALPN_HTTP2.to_vec()];
         // A CA that was taken away must not live on in old sessions.
         config.resumption = Resumption::disabled();
-        let greeted = async {
+        let handshake = async {
             let mut stream = TlsConnector::from(Arc::new(config))
-                .connect(called, stream)
+                .connect(server_name, stream)
                 .await?;
             if stream.fill_buf().await?.is_empty() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             Ok(stream)
         };
-        self.outcome(greeted.await.map(TlsStream::from), &said)
+        self.finish_handshake(handshake.await.map(TlsStream::from), &rejection)
     }
 
     /// Answers whoever calls.
@@ -138,62 +148,65 @@ impl PeerTls {
     /// # Errors
     ///
     /// Why not.
-    pub async fn accept<S>(&self, stream: S) -> Result<TlsStream<S>, NoTls>
+    pub async fn accept<S>(&self, stream: S) -> Result<TlsStream<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let (verifier, said) = self.verifier();
-        let set = self.set.get();
-        let config =
-            ServerConfig::builder_with_provider(pair::provider()).with_protocol_versions(&[&TLS13]);
-        let config = config.map_err(|error| NoTls {
-            why: error.to_string(),
-            is_plain: false,
+        let (verifier, rejection) = self.verifier();
+        let material = self.material.get();
+        let config = ServerConfig::builder_with_provider(certificates::crypto_provider())
+            .with_protocol_versions(&[&TLS13]);
+        let config = config.map_err(|error| HandshakeError {
+            reason: error.to_string(),
+            peer_is_plaintext: false,
         })?;
-        let key = SingleCertAndKey::from(Arc::clone(&set.pair.key));
+        let key = SingleCertAndKey::from(Arc::clone(&material.pair.key));
         let mut config = config
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(key));
-        config.alpn_protocols = vec![HTTP2.to_vec()];
+        config.alpn_protocols = vec![ALPN_HTTP2.to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        let answered = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
-        self.outcome(answered.map(TlsStream::from), &said)
+        let result = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
+        self.finish_handshake(result.map(TlsStream::from), &rejection)
     }
 
-    fn verifier(&self) -> (Arc<Verifier>, Arc<OnceLock<String>>) {
-        let refusal = Arc::new(OnceLock::new());
-        let verifier = Verifier {
-            roots: Arc::clone(&self.set.get().authorities.roots),
-            names: Arc::clone(&self.names),
-            algorithms: pair::provider().signature_verification_algorithms,
-            refusal: Arc::clone(&refusal),
+    fn verifier(&self) -> (Arc<PeerVerifier>, Arc<OnceLock<String>>) {
+        let rejection = Arc::new(OnceLock::new());
+        let verifier = PeerVerifier {
+            roots: Arc::clone(&self.material.get().cas.roots),
+            allowed_names: Arc::clone(&self.allowed_names),
+            algorithms: certificates::crypto_provider().signature_verification_algorithms,
+            rejection: Arc::clone(&rejection),
         };
-        (Arc::new(verifier), refusal)
+        (Arc::new(verifier), rejection)
     }
 
-    fn outcome<S>(
+    fn finish_handshake<S>(
         &self,
-        outcome: io::Result<TlsStream<S>>,
-        refusal: &OnceLock<String>,
-    ) -> Result<TlsStream<S>, NoTls> {
-        self.state.count(outcome.is_ok());
-        outcome.map_err(|error| match refusal.get() {
-            Some(why) => NoTls {
-                why: why.clone(),
-                is_plain: false,
+        result: io::Result<TlsStream<S>>,
+        rejection: &OnceLock<String>,
+    ) -> Result<TlsStream<S>, HandshakeError> {
+        self.monitor.record_handshake(result.is_ok());
+        result.map_err(|error| match rejection.get() {
+            Some(reason) => HandshakeError {
+                reason: reason.clone(),
+                peer_is_plaintext: false,
             },
             None => {
-                let (why, is_plain) = describe::failure(&error);
-                NoTls { why, is_plain }
+                let (reason, peer_is_plaintext) = describe::handshake_error(&error);
+                HandshakeError {
+                    reason,
+                    peer_is_plaintext,
+                }
             }
         })
     }
 }
 
-const HTTP2: &[u8] = b"h2";
+const ALPN_HTTP2: &[u8] = b"h2";
 
-fn host(name: &str) -> Result<ServerName<'static>, String> {
+fn parse_server_name(name: &str) -> Result<ServerName<'static>, String> {
     let bare = name
         .strip_prefix('[')
         .and_then(|name| name.strip_suffix(']'))
@@ -202,52 +215,54 @@ fn host(name: &str) -> Result<ServerName<'static>, String> {
     name.map_err(|_| format!("{bare:?} is not a valid host name"))
 }
 
-impl Set {
-    fn read(folder: &Path, files: &[Vec<u8>]) -> Result<Self, String> {
-        let [certificate, key, authorities] = files else {
+impl TlsMaterial {
+    fn parse(dir: &Path, files: &[Vec<u8>]) -> Result<Self, String> {
+        let [certificate, key, cas] = files else {
             return Err("expected three files".to_owned());
         };
-        let pair = pair::pair(folder, certificate, key)?;
-        let authorities = pair::authorities(folder, authorities)?;
-        pair::is_vouched_for(&pair, &authorities)
-            .map_err(|why| format!("{}: {why}", folder.display()))?;
-        Ok(Self { pair, authorities })
+        let pair = certificates::parse_pair(dir, certificate, key)?;
+        let cas = certificates::parse_cas(dir, cas)?;
+        certificates::verify_chain(&pair, &cas)
+            .map_err(|reason| format!("{}: {reason}", dir.display()))?;
+        Ok(Self { pair, cas })
     }
 }
 
 /// Looks at the other side's certificate. It must be good for a server, whoever called: so that of a worker, which comes
 /// from the same CA perhaps, makes no node.
 #[derive(Debug)]
-struct Verifier {
+struct PeerVerifier {
     roots: Arc<RootCertStore>,
-    names: Arc<[ServerName<'static>]>,
+    allowed_names: Arc<[ServerName<'static>]>,
     algorithms: WebPkiSupportedAlgorithms,
     /// Why this handshake's certificate was refused, for the log; the other side is told less.
-    refusal: Arc<OnceLock<String>>,
+    rejection: Arc<OnceLock<String>>,
 }
 
-impl Verifier {
+impl PeerVerifier {
     fn verify(
         &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        called: Option<&ServerName<'_>>,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        dialed_name: Option<&ServerName<'_>>,
         now: UnixTime,
     ) -> Result<(), Error> {
         let verify = || {
-            let parsed = ParsedCertificate::try_from(shown)?;
+            let parsed = ParsedCertificate::try_from(end_entity)?;
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 &self.roots,
-                between,
+                intermediates,
                 now,
                 self.algorithms.all,
             )?;
-            match called {
-                Some(called) if self.names.is_empty() => verify_server_name(&parsed, called),
-                _ if self.names.is_empty() => Ok(()),
+            match dialed_name {
+                Some(dialed_name) if self.allowed_names.is_empty() => {
+                    verify_server_name(&parsed, dialed_name)
+                }
+                _ if self.allowed_names.is_empty() => Ok(()),
                 _ if self
-                    .names
+                    .allowed_names
                     .iter()
                     .any(|name| verify_server_name(&parsed, name).is_ok()) =>
                 {
@@ -258,12 +273,14 @@ impl Verifier {
         };
         verify().inspect_err(|error| {
             // Each handshake has its own.
-            let _ = self.refusal.set(describe::refusal(shown, error));
+            let _ = self
+                .rejection
+                .set(describe::rejection_reason(end_entity, error));
         })
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -299,7 +316,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for PeerVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

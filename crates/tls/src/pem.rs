@@ -22,14 +22,14 @@ mod tests {
     fn reformatted_files_are_restored() {
         let pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         let utf16 = format!("\u{feff}{pem}");
-        for saved in [
+        for reformatted in [
             format!("\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes(),
             format!("    {}", pem.replace('\n', "\n    ")).into_bytes(),
             pem.replace('\n', "\\n").into_bytes(),
             utf16.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             utf16.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         ] {
-            assert_eq!(normalize_pem(&saved), pem.as_bytes());
+            assert_eq!(normalize_pem(&reformatted), pem.as_bytes());
         }
     }
 }

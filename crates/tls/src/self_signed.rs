@@ -34,8 +34,8 @@ impl<V: ServerCertVerifier> ServerCertVerifier for AllowSelfSigned<V> {
         let result =
             self.inner
                 .verify_server_cert(certificate, intermediates, name, ocsp_response, now);
-        let is_current = |(begin, end): (i64, i64)| {
-            i64::try_from(now.as_secs()).is_ok_and(|now| (begin..=end).contains(&now))
+        let is_current = |(not_before, not_after): (i64, i64)| {
+            i64::try_from(now.as_secs()).is_ok_and(|now| (not_before..=not_after).contains(&now))
         };
         if result
             .as_ref()
@@ -85,16 +85,16 @@ mod tests {
     use rustls_platform_verifier::Verifier;
 
     use super::*;
-    use crate::provider;
+    use crate::crypto_provider;
 
     #[test]
     fn the_certificate_must_be_trusted_current_and_for_this_name() {
         let pem = include_bytes!("../tests/certificates/self-signed.crt");
         let certificate = CertificateDer::from_pem_slice(pem).expect("a certificate");
-        let (begin, end) = describe::validity(&certificate).expect("a validity period");
+        let (not_before, not_after) = describe::validity(&certificate).expect("a validity period");
         let accepts = |is_trusted: bool, name: &'static str, time: i64| {
             let verifier = AllowSelfSigned {
-                inner: Verifier::new_with_extra_roots([certificate.clone()], provider())
+                inner: Verifier::new_with_extra_roots([certificate.clone()], crypto_provider())
                     .expect("a verifier"),
                 trusted: Vec::from_iter(is_trusted.then(|| certificate.clone())),
             };
@@ -104,10 +104,10 @@ mod tests {
                 .verify_server_cert(&certificate, &[], &name, &[], now)
                 .is_ok()
         };
-        assert!(accepts(true, "localhost", begin));
-        assert!(!accepts(false, "localhost", begin));
-        assert!(!accepts(true, "example.com", begin));
-        assert!(!accepts(true, "localhost", begin - 1));
-        assert!(!accepts(true, "localhost", end + 1));
+        assert!(accepts(true, "localhost", not_before));
+        assert!(!accepts(false, "localhost", not_before));
+        assert!(!accepts(true, "example.com", not_before));
+        assert!(!accepts(true, "localhost", not_before - 1));
+        assert!(!accepts(true, "localhost", not_after + 1));
     }
 }

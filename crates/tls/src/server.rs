@@ -15,9 +15,10 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use crate::{
-    PortState, RateLimitedLog, Watched, describe,
-    pair::{self, provider},
-    port::Ends,
+    PortMonitor, RateLimitedLog, Reloadable,
+    certificates::{self, crypto_provider},
+    describe,
+    metrics::Expiring,
 };
 
 /// What a port wants to see of its clients.
@@ -33,19 +34,19 @@ pub enum ClientCertificates {
 /// TLS for the clients of one port, 1.2 or 1.3. Clones are the same.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
-    set: Watched<Set>,
-    state: PortState,
-    failures: Arc<RateLimitedLog>,
+    material: Reloadable<ServerTlsMaterial>,
+    monitor: PortMonitor,
+    failure_log: Arc<RateLimitedLog>,
 }
 
-struct Set {
+struct ServerTlsMaterial {
     config: Arc<ServerConfig>,
-    ends: i64,
+    expires_at: i64,
 }
 
-impl Ends for Set {
-    fn ends(&self) -> i64 {
-        self.ends
+impl Expiring for ServerTlsMaterial {
+    fn expires_at(&self) -> i64 {
+        self.expires_at
     }
 }
 
@@ -58,35 +59,38 @@ impl ServerTls {
     /// What is wrong with the files.
     pub fn open(
         port: &'static str,
-        folder: PathBuf,
+        dir: PathBuf,
         clients: ClientCertificates,
     ) -> Result<Self, String> {
-        let mut files = vec![folder.join(pair::CERTIFICATE), folder.join(pair::KEY)];
+        let mut files = vec![
+            dir.join(certificates::CERTIFICATE_FILE),
+            dir.join(certificates::KEY_FILE),
+        ];
         if clients == ClientCertificates::Required {
-            files.push(folder.join(pair::AUTHORITIES));
+            files.push(dir.join(certificates::CA_FILE));
         }
-        let set = Watched::new("TLS", files, {
-            let folder = folder.clone();
-            move |files| Set::read(&folder, files)
+        let material = Reloadable::new("TLS", files, {
+            let dir = dir.clone();
+            move |files| ServerTlsMaterial::parse(&dir, files)
         })?;
-        let state = PortState::new(port, &folder, &set);
+        let monitor = PortMonitor::new(port, &dir, &material);
         Ok(Self {
-            set,
-            state,
-            failures: Arc::new(RateLimitedLog::new(
+            material,
+            monitor,
+            failure_log: Arc::new(RateLimitedLog::new(
                 "refusing clients whose TLS handshake failed",
             )),
         })
     }
 
     /// For metrics.
-    pub fn state(&self) -> &PortState {
-        &self.state
+    pub fn monitor(&self) -> &PortMonitor {
+        &self.monitor
     }
 
     /// Says in the log why there is no TLS with somebody.
-    pub fn failures(&self) -> &RateLimitedLog {
-        &self.failures
+    pub fn failure_log(&self) -> &RateLimitedLog {
+        &self.failure_log
     }
 
     /// Answers a client's greeting.
@@ -98,31 +102,31 @@ impl ServerTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let config = Arc::clone(&self.set.get().config);
-        let answered = TlsAcceptor::from(config).accept(stream).await;
-        self.state.count(answered.is_ok());
-        answered.map_err(|error| describe::failure(&error).0)
+        let config = Arc::clone(&self.material.get().config);
+        let result = TlsAcceptor::from(config).accept(stream).await;
+        self.monitor.record_handshake(result.is_ok());
+        result.map_err(|error| describe::handshake_error(&error).0)
     }
 }
 
-impl Set {
-    fn read(folder: &Path, files: &[Vec<u8>]) -> Result<Self, String> {
-        let [certificate, key, authorities @ ..] = files else {
+impl ServerTlsMaterial {
+    fn parse(dir: &Path, files: &[Vec<u8>]) -> Result<Self, String> {
+        let [certificate, key, cas @ ..] = files else {
             return Err("expected two files".to_owned());
         };
-        let pair = pair::pair(folder, certificate, key)?;
-        let mut ends = pair.ends;
-        let verifier: Arc<dyn ClientCertVerifier> = match authorities.first() {
+        let pair = certificates::parse_pair(dir, certificate, key)?;
+        let mut expires_at = pair.expires_at;
+        let verifier: Arc<dyn ClientCertVerifier> = match cas.first() {
             None => Arc::new(NoClientAuth),
             Some(file) => {
-                let authorities = pair::authorities(folder, file)?;
-                ends = ends.min(authorities.ends);
+                let cas = certificates::parse_cas(dir, file)?;
+                expires_at = expires_at.min(cas.expires_at);
                 let verifier =
-                    WebPkiClientVerifier::builder_with_provider(authorities.roots, provider());
+                    WebPkiClientVerifier::builder_with_provider(cas.roots, crypto_provider());
                 verifier.build().map_err(|error| error.to_string())?
             }
         };
-        let mut config = ServerConfig::builder_with_provider(provider())
+        let mut config = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_client_cert_verifier(verifier)
@@ -132,7 +136,7 @@ impl Set {
         config.send_tls13_tickets = 0;
         Ok(Self {
             config: Arc::new(config),
-            ends,
+            expires_at,
         })
     }
 }
@@ -143,11 +147,11 @@ impl Set {
 /// # Errors
 ///
 /// The connection is broken.
-pub async fn begins_with_tls(stream: &TcpStream) -> std::io::Result<Option<bool>> {
+pub async fn starts_with_tls(stream: &TcpStream) -> std::io::Result<Option<bool>> {
     let mut first = [0];
     let count = stream.peek(&mut first).await?;
-    Ok((count > 0).then_some(first == [HANDSHAKE]))
+    Ok((count > 0).then_some(first == [HANDSHAKE_RECORD_TYPE]))
 }
 
 /// The first byte of each TLS connection: a record with a part of the handshake. No command and no HTTP begins so.
-const HANDSHAKE: u8 = 0x16;
+const HANDSHAKE_RECORD_TYPE: u8 = 0x16;

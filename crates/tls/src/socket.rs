@@ -13,37 +13,37 @@ use tokio::{net::TcpStream, task::yield_now};
 const RECORD_BYTES_MAX: usize = 16 * 1024;
 
 /// So much is encrypted in one go; then it is the turn of other connections.
-const TURN_BYTES_MAX: usize = 256 * 1024;
+const BYTES_BEFORE_YIELD: usize = 256 * 1024;
 
 /// A client's connection with TLS that is used as a socket is: every operation takes `&self` and waits for nothing. One
 /// task reads and writes, so nobody contends for the lock.
 pub struct TlsSocket {
     tcp: TcpStream,
-    session: Mutex<Session>,
+    session: Mutex<TlsSession>,
     /// A turn is over: the next wait for room is only for others.
-    rests: AtomicBool,
+    must_yield: AtomicBool,
 }
 
-struct Session {
+struct TlsSession {
     tls: ServerConnection,
     /// Plain bytes of the record under way: encrypted, and not wholly taken by the kernel.
-    taken: usize,
+    pending_bytes: usize,
     /// Plain bytes written in this turn.
-    turn: usize,
+    bytes_since_yield: usize,
 }
 
 impl TlsSocket {
     /// Over a connection whose handshake is done.
     pub(crate) fn new(tcp: TcpStream, tls: ServerConnection) -> Self {
-        let session = Session {
+        let session = TlsSession {
             tls,
-            taken: 0,
-            turn: 0,
+            pending_bytes: 0,
+            bytes_since_yield: 0,
         };
         Self {
             tcp,
             session: Mutex::new(session),
-            rests: AtomicBool::new(false),
+            must_yield: AtomicBool::new(false),
         }
     }
 
@@ -60,18 +60,18 @@ impl TlsSocket {
     /// The connection is broken, or as above.
     pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut session = self.session.lock();
-        if session.taken == 0 {
-            if session.turn >= TURN_BYTES_MAX {
-                session.turn = 0;
-                self.rests.store(true, Ordering::Relaxed);
+        if session.pending_bytes == 0 {
+            if session.bytes_since_yield >= BYTES_BEFORE_YIELD {
+                session.bytes_since_yield = 0;
+                self.must_yield.store(true, Ordering::Relaxed);
                 return Err(io::ErrorKind::WouldBlock.into());
             }
-            session.taken = session.encrypt(slices)?;
+            session.pending_bytes = session.encrypt(slices)?;
         }
-        session.send(&self.tcp)?;
-        let taken = std::mem::take(&mut session.taken);
-        session.turn += taken;
-        Ok(taken)
+        session.flush(&self.tcp)?;
+        let written = std::mem::take(&mut session.pending_bytes);
+        session.bytes_since_yield += written;
+        Ok(written)
     }
 
     /// Waits until something can be written.
@@ -80,11 +80,11 @@ impl TlsSocket {
     ///
     /// The connection is broken.
     pub async fn writable(&self) -> io::Result<()> {
-        if self.rests.swap(false, Ordering::Relaxed) {
+        if self.must_yield.swap(false, Ordering::Relaxed) {
             yield_now().await;
             return Ok(());
         }
-        self.session.lock().turn = 0;
+        self.session.lock().bytes_since_yield = 0;
         self.tcp.writable().await
     }
 
@@ -97,12 +97,12 @@ impl TlsSocket {
     pub fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
         let mut session = self.session.lock();
         loop {
-            let mut plain = session.tls.reader();
-            match plain.fill_buf() {
+            let mut plaintext = session.tls.reader();
+            match plaintext.fill_buf() {
                 Ok(bytes) => {
                     let count = bytes.len().min(buffer.capacity() - buffer.len());
                     buffer.put_slice(&bytes[..count]);
-                    plain.consume(count);
+                    plaintext.consume(count);
                     return Ok(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
@@ -110,51 +110,51 @@ impl TlsSocket {
                 Err(error) => return Err(error),
             }
             // At the end of the input the session says so in the next round.
-            session.tls.read_tls(&mut Kernel(&self.tcp))?;
+            session.tls.read_tls(&mut NonBlockingIo(&self.tcp))?;
             if let Err(error) = session.tls.process_new_packets() {
                 // The client is told why, if there is room for it.
-                let _ = session.send(&self.tcp);
+                let _ = session.flush(&self.tcp);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
         }
     }
 
     /// Tells the client that nothing more comes, behind all that was written.
-    pub fn say_goodbye(&self) {
+    pub fn send_close_notify(&self) {
         let mut session = self.session.lock();
         session.tls.send_close_notify();
         // It hears of the end from TCP, too.
-        let _ = session.send(&self.tcp);
+        let _ = session.flush(&self.tcp);
     }
 }
 
-impl Session {
+impl TlsSession {
     /// Encrypts one record, and says how many bytes of `slices` are in it.
     fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let mut room = RECORD_BYTES_MAX;
-        let mut whole = 0;
+        let mut remaining = RECORD_BYTES_MAX;
+        let mut whole_slices = 0;
         for slice in slices {
-            if slice.len() > room {
+            if slice.len() > remaining {
                 break;
             }
-            room -= slice.len();
-            whole += 1;
+            remaining -= slice.len();
+            whole_slices += 1;
         }
-        match slices.get(whole) {
+        match slices.get(whole_slices) {
             // A long body: as much as fits behind what stands before it.
-            Some(next) if room > 0 => {
-                let mut record = slices[..whole].to_vec();
-                record.push(IoSlice::new(&next[..room]));
+            Some(next) if remaining > 0 => {
+                let mut record = slices[..whole_slices].to_vec();
+                record.push(IoSlice::new(&next[..remaining]));
                 self.tls.writer().write_vectored(&record)
             }
-            _ => self.tls.writer().write_vectored(&slices[..whole]),
+            _ => self.tls.writer().write_vectored(&slices[..whole_slices]),
         }
     }
 
     /// Gives the kernel everything that is encrypted.
-    fn send(&mut self, tcp: &TcpStream) -> io::Result<()> {
+    fn flush(&mut self, tcp: &TcpStream) -> io::Result<()> {
         while self.tls.wants_write() {
-            if self.tls.write_tls(&mut Kernel(tcp))? == 0 {
+            if self.tls.write_tls(&mut NonBlockingIo(tcp))? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
         }
@@ -163,15 +163,15 @@ impl Session {
 }
 
 /// What the kernel takes and has at once.
-struct Kernel<'a>(&'a TcpStream);
+struct NonBlockingIo<'a>(&'a TcpStream);
 
-impl Read for Kernel<'_> {
+impl Read for NonBlockingIo<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.try_read(buffer)
     }
 }
 
-impl Write for Kernel<'_> {
+impl Write for NonBlockingIo<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }

@@ -16,18 +16,18 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{ServerTls, begins_with_tls};
+use crate::{ServerTls, starts_with_tls};
 
 /// How long a client may take for its greeting.
-pub(crate) const GREETING_MAX: Duration = Duration::from_secs(10);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a client that is refused may go on with its request, and how much of that is heard.
-const REST_WITHIN: Duration = Duration::from_secs(2);
-const REST_BYTES_MAX: u64 = 1024 * 1024;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Whether a port speaks TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
+pub enum TlsMode {
     /// It does not.
     #[default]
     Off,
@@ -37,16 +37,16 @@ pub enum Mode {
     Required,
 }
 
-impl Mode {
+impl TlsMode {
     /// `off`, `both` or `required`.
-    pub fn parse(word: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         [Self::Off, Self::Both, Self::Required]
             .into_iter()
-            .find(|mode| mode.word() == word)
+            .find(|mode| mode.as_str() == text)
     }
 
     /// As it is written.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Off => "off",
             Self::Both => "both",
@@ -60,12 +60,12 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 
 /// An HTTP client's connection, with TLS or without. Its first use waits for the greeting, so that whoever accepts
 /// connections need not.
-pub struct ServerStream(State, Arc<AtomicBool>);
+pub struct ServerStream(StreamState, Arc<AtomicBool>);
 
-type Greeting = dyn Future<Output = io::Result<Box<dyn Duplex>>> + Send;
+type Handshaking = dyn Future<Output = io::Result<Box<dyn Duplex>>> + Send;
 
-enum State {
-    Greeting(Pin<Box<Greeting>>),
+enum StreamState {
+    Handshaking(Pin<Box<Handshaking>>),
     Ready(Box<dyn Duplex>),
     /// The greeting has failed. Its future must not be polled again, although callers still flush and shut down.
     Failed,
@@ -74,18 +74,18 @@ enum State {
 impl ServerStream {
     /// One without TLS.
     pub fn plain(stream: TcpStream) -> Self {
-        Self(State::Ready(Box::new(stream)), Arc::default())
+        Self(StreamState::Ready(Box::new(stream)), Arc::default())
     }
 
     /// One with `tls`; if it is not `required`, a client that begins without goes on without.
-    pub fn secured(stream: TcpStream, tls: ServerTls, required: bool) -> Self {
+    pub fn with_tls(stream: TcpStream, tls: ServerTls, required: bool) -> Self {
         let is_tls = Arc::<AtomicBool>::default();
         let flag = Arc::clone(&is_tls);
-        let greeting = async move {
-            let greeted = timeout(GREETING_MAX, greet(stream, &tls, required, &flag)).await;
-            greeted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        let handshake = async move {
+            let result = timeout(HANDSHAKE_TIMEOUT, negotiate(stream, &tls, required, &flag)).await;
+            result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         };
-        Self(State::Greeting(Box::pin(greeting)), is_tls)
+        Self(StreamState::Handshaking(Box::pin(handshake)), is_tls)
     }
 
     /// Becomes true before the first byte is read, if the client uses TLS.
@@ -95,52 +95,55 @@ impl ServerStream {
 
     /// The connection as it is used, when the greeting is over.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Duplex>>> {
-        if let State::Greeting(greeting) = &mut self.0 {
-            let greeted = ready!(greeting.as_mut().poll(context));
-            self.0 = State::Failed;
-            self.0 = State::Ready(greeted?);
+        if let StreamState::Handshaking(handshake) = &mut self.0 {
+            let result = ready!(handshake.as_mut().poll(context));
+            self.0 = StreamState::Failed;
+            self.0 = StreamState::Ready(result?);
         }
         Poll::Ready(match &mut self.0 {
-            State::Ready(stream) => Ok(Pin::new(&mut **stream)),
-            State::Greeting(_) | State::Failed => Err(io::ErrorKind::NotConnected.into()),
+            StreamState::Ready(stream) => Ok(Pin::new(&mut **stream)),
+            StreamState::Handshaking(_) | StreamState::Failed => {
+                Err(io::ErrorKind::NotConnected.into())
+            }
         })
     }
 }
 
-async fn greet(
+async fn negotiate(
     mut stream: TcpStream,
     tls: &ServerTls,
     required: bool,
     is_tls: &AtomicBool,
 ) -> io::Result<Box<dyn Duplex>> {
-    let begins = begins_with_tls(&stream).await?;
-    is_tls.store(begins == Some(true), Ordering::Relaxed);
-    match begins {
+    let uses_tls = starts_with_tls(&stream).await?;
+    is_tls.store(uses_tls == Some(true), Ordering::Relaxed);
+    match uses_tls {
         // Gone without a word: somebody looks whether the port is open.
         None => Err(io::ErrorKind::UnexpectedEof.into()),
         Some(false) if !required => Ok(Box::new(stream)),
         Some(false) => {
-            stream.write_all(PLAIN_ANSWER).await?;
+            stream.write_all(TLS_REQUIRED_RESPONSE).await?;
             stream.shutdown().await?;
             // What is unread, or still on its way, would overtake the answer with a reset.
-            let mut rest = stream.take(REST_BYTES_MAX);
-            let mut nowhere = tokio::io::sink();
-            let _ = timeout(REST_WITHIN, copy(&mut rest, &mut nowhere)).await;
+            let mut unread = stream.take(DRAIN_BYTES_MAX);
+            let mut sink = tokio::io::sink();
+            let _ = timeout(DRAIN_TIMEOUT, copy(&mut unread, &mut sink)).await;
             Err(io::ErrorKind::InvalidData.into())
         }
         Some(true) => {
-            let from = stream.peer_addr()?.ip();
-            let greeted = tls.accept(stream).await.map_err(|why| {
-                tls.failures().note(&format_args!("{from}: {why}"));
-                io::Error::new(io::ErrorKind::InvalidData, why)
+            let peer_ip = stream.peer_addr()?.ip();
+            let tls_stream = tls.accept(stream).await.map_err(|reason| {
+                tls.failure_log()
+                    .record(&format_args!("{peer_ip}: {reason}"));
+                io::Error::new(io::ErrorKind::InvalidData, reason)
             })?;
-            Ok(Box::new(greeted))
+            Ok(Box::new(tls_stream))
         }
     }
 }
 
 /// For whoever comes with `http://`.
-const PLAIN_ANSWER: &[u8] =
+const TLS_REQUIRED_RESPONSE: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n{\"error\":\"this \
          port requires TLS: use https://\",\"again\":false}\n";
 
@@ -177,16 +180,16 @@ impl AsyncWrite for ServerStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
-            State::Ready(stream) => Pin::new(&mut **stream).poll_flush(context),
+            StreamState::Ready(stream) => Pin::new(&mut **stream).poll_flush(context),
             // Nothing was written yet.
-            State::Greeting(_) | State::Failed => Poll::Ready(Ok(())),
+            StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.0 {
-            State::Ready(stream) => Pin::new(&mut **stream).poll_shutdown(context),
-            State::Greeting(_) | State::Failed => Poll::Ready(Ok(())),
+            StreamState::Ready(stream) => Pin::new(&mut **stream).poll_shutdown(context),
+            StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Ok(())),
         }
     }
 }
@@ -194,9 +197,9 @@ impl AsyncWrite for ServerStream {
 impl std::fmt::Debug for ServerStream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self.0 {
-            State::Greeting(_) => "ServerStream(greeting)",
-            State::Ready(_) => "ServerStream(ready)",
-            State::Failed => "ServerStream(failed)",
+            StreamState::Handshaking(_) => "ServerStream(handshake)",
+            StreamState::Ready(_) => "ServerStream(ready)",
+            StreamState::Failed => "ServerStream(failed)",
         })
     }
 }

@@ -13,92 +13,98 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
-use trellis_testkit::certificates::{Authority, Kind};
-use trellis_tls::{ClientCertificates, Handshakes, ServerTls, TlsSocket};
+use trellis_testkit::certificates::{CertificateAuthority, CertificateKind};
+use trellis_tls::{ClientCertificates, HandshakePool, ServerTls, TlsSocket};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Both ends of a connection; `first` is what the client says with the end of its greeting.
-async fn pair(first: &[u8]) -> (TlsStream<TcpStream>, TlsSocket) {
-    let authority = Authority::new("ours").expect("a CA");
-    let folder = tempfile::tempdir().expect("a folder");
+async fn connect(early_data: &[u8]) -> (TlsStream<TcpStream>, TlsSocket) {
+    let authority = CertificateAuthority::new("ours").expect("a CA");
+    let dir = tempfile::tempdir().expect("a directory");
     authority
-        .fill(folder.path(), &["localhost"], Kind::Server)
-        .expect("a folder");
-    let tls = ServerTls::open(
-        "clients",
-        folder.path().to_owned(),
-        ClientCertificates::None,
-    )
-    .expect("a pair");
-    let handshakes = Handshakes::new(tls).expect("a thread");
-    let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = port.local_addr().expect("bound");
+        .write_tls_dir(dir.path(), &["localhost"], CertificateKind::Server)
+        .expect("the certificates are written");
+    let tls = ServerTls::open("clients", dir.path().to_owned(), ClientCertificates::None)
+        .expect("the certificate and key are valid");
+    let pool = HandshakePool::new(tls).expect("a thread");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("bound");
 
     let mut roots = RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).expect("a CA"))
         .expect("a CA");
-    let config = ClientConfig::builder_with_provider(trellis_tls::provider())
+    let config = ClientConfig::builder_with_provider(trellis_tls::crypto_provider())
         .with_safe_default_protocol_versions();
     let config = config
         .expect("ciphers")
         .with_root_certificates(roots)
         .with_no_client_auth();
     let client = async {
-        let stream = TcpStream::connect(address).await.expect("it listens");
+        let stream = TcpStream::connect(address)
+            .await
+            .expect("the server is listening");
         let name = ServerName::try_from("localhost").expect("a name");
         let mut stream = TlsConnector::from(Arc::new(config))
             .connect(name, stream)
             .await
             .expect("TLS");
-        stream.write_all(first).await.expect("it reads");
-        stream.flush().await.expect("it reads");
+        stream
+            .write_all(early_data)
+            .await
+            .expect("the write succeeds");
+        stream.flush().await.expect("the flush succeeds");
         stream
     };
     let server = async {
-        let (stream, _) = port.accept().await.expect("a client");
-        handshakes.greet(stream).await.expect("TLS")
+        let (stream, _) = listener.accept().await.expect("a client");
+        pool.accept(stream).await.expect("TLS")
     };
-    timeout(PATIENCE, async { tokio::join!(client, server) })
+    timeout(TEST_TIMEOUT, async { tokio::join!(client, server) })
         .await
-        .expect("a greeting in time")
+        .expect("the handshake completes in time")
 }
 
-async fn read(socket: &TlsSocket, room: usize) -> BytesMut {
-    let mut buffer = BytesMut::with_capacity(room);
+async fn read(socket: &TlsSocket, capacity: usize) -> BytesMut {
+    let mut buffer = BytesMut::with_capacity(capacity);
     let reading = async {
         loop {
             match socket.try_read_buf(&mut buffer) {
                 Ok(_) => return,
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    socket.tcp().readable().await.expect("it is open");
+                    socket.tcp().readable().await.expect("the socket is open");
                 }
                 Err(error) => panic!("{error}"),
             }
         }
     };
-    timeout(PATIENCE, reading).await.expect("something to read");
+    timeout(TEST_TIMEOUT, reading)
+        .await
+        .expect("data arrives in time");
     buffer
 }
 
 /// Nothing more comes over TCP then, so nothing would wake whoever waits for it.
 #[tokio::test]
-async fn a_command_that_came_with_the_greeting_is_read() {
-    let (mut client, socket) = pair(b"stats\r\n").await;
+async fn a_command_sent_with_the_handshake_is_read() {
+    let (mut client, socket) = connect(b"stats\r\n").await;
     assert_eq!(
         &read(&socket, 3).await[..],
         b"sta",
-        "no more than there is room for"
+        "a read is limited to the buffer's capacity"
     );
     assert_eq!(
         &read(&socket, 100).await[..],
         b"ts\r\n",
-        "what the session holds comes without the kernel"
+        "buffered plaintext is returned without new TCP data"
     );
     for byte in b"list" {
-        client.write_all(&[*byte]).await.expect("it reads");
-        client.flush().await.expect("it reads");
+        client
+            .write_all(&[*byte])
+            .await
+            .expect("the write succeeds");
+        client.flush().await.expect("the flush succeeds");
         assert_eq!(&read(&socket, 100).await[..], [*byte]);
     }
     // Most clients just close.
@@ -106,52 +112,58 @@ async fn a_command_that_came_with_the_greeting_is_read() {
     drop(stream);
     assert!(
         read(&socket, 100).await.is_empty(),
-        "an ordinary end of the input"
+        "this is a normal end of input"
     );
 }
 
 /// What is said to be taken is with the kernel, and each byte is sent once, however slowly the client reads.
 #[tokio::test]
 async fn a_slow_client_gets_each_byte_once_and_in_order() {
-    let (mut client, socket) = pair(b"").await;
-    let all: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
+    let (mut client, socket) = connect(b"").await;
+    let data: Vec<u8> = (0..3_000_000_u32)
+        .map(|offset| (offset % 251) as u8)
+        .collect();
     let writing = async {
-        let mut left = &all[..];
-        while !left.is_empty() {
+        let mut remaining = &data[..];
+        while !remaining.is_empty() {
             // As the door does it: several pieces at once, and after a full socket the same ones again.
-            let (first, rest) = left.split_at(left.len().min(700));
+            let (first, rest) = remaining.split_at(remaining.len().min(700));
             let (second, third) = rest.split_at(rest.len().min(40_000));
             let slices = [first, second, third].map(IoSlice::new);
             match socket.try_write_vectored(&slices) {
-                Ok(count) => left.advance(count),
+                Ok(count) => remaining.advance(count),
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    socket.writable().await.expect("it is open");
+                    socket.writable().await.expect("the socket is open");
                 }
                 Err(error) => panic!("{error}"),
             }
         }
-        socket.say_goodbye();
+        socket.send_close_notify();
     };
     let reading = async {
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         let mut buffer = [0; 9_000];
         loop {
-            match client.read(&mut buffer).await.expect("an orderly end") {
-                0 => return heard,
-                count => heard.extend_from_slice(&buffer[..count]),
+            match client
+                .read(&mut buffer)
+                .await
+                .expect("the stream ends with close_notify")
+            {
+                0 => return received,
+                count => received.extend_from_slice(&buffer[..count]),
             }
-            if heard.len() % 7 == 0 {
+            if received.len() % 7 == 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }
     };
-    let (heard, ()) = timeout(PATIENCE, async { tokio::join!(reading, writing) })
+    let (received, ()) = timeout(TEST_TIMEOUT, async { tokio::join!(reading, writing) })
         .await
-        .expect("an end in time");
+        .expect("the transfer completes in time");
     assert!(
-        heard == all,
-        "{} of {} bytes, or others",
-        heard.len(),
-        all.len()
+        received == data,
+        "the data differs: received {} of {} bytes",
+        received.len(),
+        data.len()
     );
 }

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use trellis_testkit::certificates::{Authority, Kind};
+use trellis_testkit::certificates::{CertificateAuthority, CertificateKind};
 use trellis_tls::{ClientCertificates, ServerTls};
 
-fn refusal(certificate: &str, key: &str) -> String {
+fn open_error(certificate: &str, key: &str) -> String {
     let directory = tempfile::tempdir().expect("a directory");
     fs::write(directory.path().join("tls.crt"), certificate).expect("a file");
     fs::write(directory.path().join("tls.key"), key).expect("a file");
@@ -14,14 +14,15 @@ fn refusal(certificate: &str, key: &str) -> String {
         directory.path().to_owned(),
         ClientCertificates::None,
     );
-    opened.expect_err("a refusal")
+    opened.expect_err("the certificate is rejected")
 }
 
 #[test]
 fn version_1_is_not_reported_as_a_key_mismatch() {
-    let issued = Authority::new("test").and_then(|it| it.issue(&["node"], Kind::Server));
+    let issued = CertificateAuthority::new("test")
+        .and_then(|authority| authority.issue(&["node"], CertificateKind::Server));
     let key = issued.expect("a certificate").key;
-    let reason = refusal(include_str!("certificates/version-1.crt"), &key);
+    let reason = open_error(include_str!("certificates/version-1.crt"), &key);
     assert!(reason.contains("not X.509 version 3"), "{reason}");
 }
 
@@ -31,6 +32,6 @@ fn a_short_rsa_key_is_reported_with_its_size() {
     let key = ["BEGIN", "END"]
         .map(|edge| format!("-----{edge} PRIVATE KEY-----\n"))
         .join("AAAA\n");
-    let reason = refusal(include_str!("certificates/rsa-1024.crt"), &key);
+    let reason = open_error(include_str!("certificates/rsa-1024.crt"), &key);
     assert!(reason.contains("RSA key of 1024 bits"), "{reason}");
 }

@@ -1,11 +1,11 @@
 pub(crate) mod help;
-mod moving;
 #[cfg(test)]
 mod no_effect;
+mod transfer;
 
 use std::path::PathBuf;
 
-pub(crate) use moving::{ExportArgs, ImportArgs};
+pub(crate) use transfer::{ExportArgs, ImportArgs};
 
 use clap::{ArgAction, Args, Parser, Subcommand};
 use trellis_cli::{
@@ -531,7 +531,7 @@ pub(crate) enum ConfigCommand {
 }
 
 /// Above the flags that only beanstalkd has a meaning for.
-const UNUSED: &str = "Ignored beanstalkd flags";
+const IGNORED_FLAGS_HEADING: &str = "Ignored beanstalkd flags";
 
 /// Arguments of `trellis serve`: a configuration file and overrides of its settings.
 #[derive(Debug, Default, Args)]
@@ -584,19 +584,19 @@ pub(crate) struct ServeArgs {
     #[arg(short = 'v', action = ArgAction::Version)]
     pub print_version: Option<bool>,
     /// Ignored (beanstalkd: sync interval).
-    #[arg(short = 'f', value_name = "MS", help_heading = UNUSED)]
+    #[arg(short = 'f', value_name = "MS", help_heading = IGNORED_FLAGS_HEADING)]
     pub sync_interval: Option<String>,
     /// Ignored (beanstalkd: never sync).
-    #[arg(short = 'F', help_heading = UNUSED)]
+    #[arg(short = 'F', help_heading = IGNORED_FLAGS_HEADING)]
     pub never_sync: bool,
     /// Ignored (beanstalkd: binlog file size).
-    #[arg(short = 's', value_name = "BYTES", help_heading = UNUSED)]
+    #[arg(short = 's', value_name = "BYTES", help_heading = IGNORED_FLAGS_HEADING)]
     pub binlog_bytes: Option<String>,
     /// Ignored (older beanstalkd: disable compaction).
-    #[arg(short = 'n', help_heading = UNUSED)]
+    #[arg(short = 'n', help_heading = IGNORED_FLAGS_HEADING)]
     pub no_compaction: bool,
     /// Ignored (older beanstalkd: enable compaction).
-    #[arg(short = 'c', help_heading = UNUSED)]
+    #[arg(short = 'c', help_heading = IGNORED_FLAGS_HEADING)]
     pub compaction: bool,
 
     /// Exit when this process exits. `trellis local` sets it for its nodes.
@@ -606,86 +606,86 @@ pub(crate) struct ServeArgs {
 
 impl ServeArgs {
     /// What is said instead of each of beanstalkd's flags that have no meaning here.
-    pub(crate) fn unused_flags(&self) -> Vec<&'static str> {
-        let mut said = Vec::new();
+    pub(crate) fn ignored_flag_warnings(&self) -> Vec<&'static str> {
+        let mut warnings = Vec::new();
         if self.sync_interval.is_some() {
-            said.push(
+            warnings.push(
                 "-f is ignored: every change is synced on a majority before it is acknowledged",
             );
         }
         if self.never_sync {
-            said.push(
+            warnings.push(
                 "-F is ignored: every change is synced on a majority before it is acknowledged",
             );
         }
         if self.binlog_bytes.is_some() {
-            said.push("-s is ignored: the log is truncated after snapshots, not by file size");
+            warnings.push("-s is ignored: the log is truncated after snapshots, not by file size");
         }
         if self.no_compaction {
-            said.push("-n is ignored: the log is compacted in the background");
+            warnings.push("-n is ignored: the log is compacted in the background");
         }
         if self.compaction {
-            said.push("-c is ignored: the log is always compacted in the background");
+            warnings.push("-c is ignored: the log is always compacted in the background");
         }
-        said
+        warnings
     }
 
     /// The overrides as (flag, key, value text); lists are joined by commas. Else the first `--set`
     /// that is no pair.
     pub(crate) fn overrides(&self) -> Result<Vec<(String, String, String)>, String> {
-        let mut all = Vec::new();
-        let mut say = |flag: &str, key: &str, value: String| {
-            all.push((flag.to_owned(), key.to_owned(), value));
+        let mut overrides = Vec::new();
+        let mut add = |flag: &str, key: &str, value: String| {
+            overrides.push((flag.to_owned(), key.to_owned(), value));
         };
         for pair in &self.set {
             let Some((key, value)) = pair.split_once('=') else {
                 return Err(format!("{pair:?}"));
             };
-            say("--set", key.trim(), value.trim().to_owned());
+            add("--set", key.trim(), value.trim().to_owned());
         }
         if !self.listen.is_empty() {
-            say("--listen", "listen", self.listen.join(","));
+            add("--listen", "listen", self.listen.join(","));
         }
         if let Some(port) = self.port {
-            say("--port", "port", port.to_string());
+            add("--port", "port", port.to_string());
         }
         if let Some(bytes) = self.body_bytes_max {
-            say("-z", "body_bytes_max", bytes.to_string());
+            add("-z", "body_bytes_max", bytes.to_string());
         }
         if let Some(user) = &self.user {
-            say("--user", "user", user.clone());
+            add("--user", "user", user.clone());
         }
         if let Some(dir) = &self.data_dir {
-            say("--data-dir", "data_dir", dir.display().to_string());
+            add("--data-dir", "data_dir", dir.display().to_string());
         }
         if let Some(name) = &self.name {
-            say("--name", "name", name.clone());
+            add("--name", "name", name.clone());
         }
         if let Some(address) = &self.peer_listen {
-            say("--peer-listen", "peer_listen", address.clone());
+            add("--peer-listen", "peer_listen", address.clone());
         }
         if let Some(address) = &self.peer_address {
-            say("--peer-address", "peer_address", address.clone());
+            add("--peer-address", "peer_address", address.clone());
         }
         if let Some(address) = &self.admin_listen {
-            say("--admin-listen", "admin_listen", address.clone());
+            add("--admin-listen", "admin_listen", address.clone());
         }
         if !self.initial_members.is_empty() {
-            say(
+            add(
                 "--initial-members",
                 "initial_members",
                 self.initial_members.join(","),
             );
         }
         if !self.join.is_empty() {
-            say("--join", "join", self.join.join(","));
+            add("--join", "join", self.join.join(","));
         }
         match self.verbose {
             0 => {}
-            1 => say("-V", "log", "info,trellis=debug".to_owned()),
-            _ => say("-VV", "log", "debug".to_owned()),
+            1 => add("-V", "log", "info,trellis=debug".to_owned()),
+            _ => add("-VV", "log", "debug".to_owned()),
         }
-        Ok(all)
+        Ok(overrides)
     }
 }
 
@@ -738,7 +738,7 @@ mod tests {
     /// `doc/protocol.txt` aside, people's unit files are the contract: beanstalkd's own command
     /// line starts Trellis too.
     #[test]
-    fn beanstalkds_flags_are_understood_bundled_and_attached() {
+    fn beanstalkd_flags_are_accepted_combined_and_with_attached_values() {
         let args =
             serve("trellis serve -VVz10 -l 0.0.0.0 -p 11400 -b /var/lib/beanstalkd -f0 -Fnc -s 1");
         assert_eq!(args.verbose, 2);
@@ -746,14 +746,14 @@ mod tests {
         assert_eq!(args.listen, ["0.0.0.0"]);
         assert_eq!(args.port, Some(11400));
         assert_eq!(
-            args.unused_flags().len(),
+            args.ignored_flag_warnings().len(),
             5,
-            "each one is answered with a line"
+            "each ignored flag has a warning"
         );
     }
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn the_clap_definition_is_valid() {
         use clap::CommandFactory as _;
         Cli::command().debug_assert();
     }

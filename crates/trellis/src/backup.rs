@@ -1,8 +1,8 @@
 //! `trellis backup …`: saves, describes and checks backups.
 
 mod directory;
-mod keeping;
-pub(crate) mod text;
+mod files;
+pub(crate) mod summary;
 
 use std::{
     fs::File,
@@ -13,7 +13,7 @@ use std::{
 
 use serde_json::{Value, json};
 use trellis_cli::output::print;
-use trellis_store::{BackupReader, BadBackup, end_of_backup, load};
+use trellis_store::{BackupError, BackupReader, find_trailer, load_backup};
 
 use crate::{
     args::{BackupCommand, SaveArgs},
@@ -21,11 +21,11 @@ use crate::{
     progress::Progress,
 };
 pub(crate) use directory::with_latest;
-pub(crate) use keeping::Target;
+pub(crate) use files::BackupTarget;
 
 /// `trellis backup …`
-pub(crate) fn run(what: BackupCommand) -> Result<(), Failure> {
-    match what {
+pub(crate) fn run(command: BackupCommand) -> Result<(), Failure> {
+    match command {
         BackupCommand::Save(args) => save(&args),
         BackupCommand::List {
             directory,
@@ -44,44 +44,44 @@ pub(crate) fn run(what: BackupCommand) -> Result<(), Failure> {
 
 /// `trellis backup save`
 fn save(args: &SaveArgs) -> Result<(), Failure> {
-    let mut target = Target::choose(&args.file, args.force, args.keep)?;
+    let mut target = BackupTarget::create(&args.file, args.force, args.keep)?;
     let admin = args.admin.connect()?;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let path = match args.stale {
         true => "/v1/backup?stale=true",
         false => "/v1/backup",
     };
     let name = target.name();
-    let failed = |error| match error {
+    let to_failure = |error| match error {
         // What came was cut off on its way: another try may do.
-        BadBackup::Cut { .. } | BadBackup::Broken(_) | BadBackup::Read(_) => {
-            let why = format!("the backup is incomplete and was discarded: {error}; try again");
-            Failure::new(Exit::Temporary, why)
+        BackupError::Truncated { .. } | BackupError::Aborted(_) | BackupError::Read(_) => {
+            let reason = format!("the backup is incomplete and was discarded: {error}; try again");
+            Failure::new(Exit::Temporary, reason)
         }
-        error => bad(&name, &error),
+        error => backup_failure(&name, &error),
     };
-    let mut reader = BackupReader::open(admin.stream(path)?).map_err(failed)?;
-    transfer(&mut reader, &mut target, args.json, failed)?;
+    let mut reader = BackupReader::open(admin.stream(path)?).map_err(to_failure)?;
+    copy_blocks(&mut reader, &mut target, args.json, to_failure)?;
     let file = target.finish()?;
     // Only for the metrics: the backup is there.
     let _ = admin.post("/v1/backup/kept", &json!({}));
-    let head = reader.head().clone();
+    let header = reader.header().clone();
     let removed = match (args.keep, &file) {
-        (Some(keep), Some(file)) => keeping::remove_oldest(file, &head.cluster, keep as usize)?,
+        (Some(keep), Some(file)) => files::remove_oldest(file, &header.cluster, keep as usize)?,
         _ => Vec::new(),
     };
 
-    let mut said = text::facts(&name, &head, reader.end(), reader.bytes());
-    said["seconds"] = json!((begun.elapsed().as_secs_f64() * 10.0).round() / 10.0);
-    said["removed"] = json!(removed);
+    let mut report = summary::to_json(&name, &header, reader.trailer(), reader.bytes_read());
+    report["seconds"] = json!((started_at.elapsed().as_secs_f64() * 10.0).round() / 10.0);
+    report["removed"] = json!(removed);
     let Some(_) = file else {
         // Standard output is the backup.
-        eprintln!("{}", text::saved(&said).trim_end());
+        eprintln!("{}", summary::format_saved(&report).trim_end());
         return Ok(());
     };
     match args.json {
-        true => print(&format!("{said:#}\n")),
-        false => print(&text::saved(&said)),
+        true => print(&format!("{report:#}\n")),
+        false => print(&summary::format_saved(&report)),
     }
     Ok(())
 }
@@ -91,14 +91,16 @@ fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
     let (name, mut reader) = open(source)?;
     // Retention goes by file name, so an old backup must not be named as a new one.
     let mut target = match destination != Path::new("-") && destination.is_dir() {
-        true => Target::choose(
-            &destination.join(keeping::name_at(reader.head().written)),
+        true => BackupTarget::create(
+            &destination.join(files::file_name_at(reader.header().written_at_ms)),
             force,
             None,
         ),
-        false => Target::choose(destination, force, None),
+        false => BackupTarget::create(destination, force, None),
     }?;
-    transfer(&mut reader, &mut target, false, |error| bad(&name, &error))?;
+    copy_blocks(&mut reader, &mut target, false, |error| {
+        backup_failure(&name, &error)
+    })?;
     let summary = format!(
         "copied {} jobs from {name} to {}\n",
         reader.jobs(),
@@ -113,37 +115,37 @@ fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
 }
 
 /// Writes a whole backup to `target`, checking the checksum of each block.
-fn transfer(
+fn copy_blocks(
     reader: &mut BackupReader<impl Read>,
-    target: &mut Target,
+    target: &mut BackupTarget,
     is_quiet: bool,
-    failed: impl Fn(BadBackup) -> Failure,
+    to_failure: impl Fn(BackupError) -> Failure,
 ) -> Result<(), Failure> {
     let mut progress = Progress::new(is_quiet);
     loop {
         target.write(reader.raw())?;
-        if reader.end().is_some() {
+        if reader.trailer().is_some() {
             return Ok(());
         }
-        reader.next_block().map_err(&failed)?;
+        reader.next_block().map_err(&to_failure)?;
         progress.update_backup("saving", reader);
     }
 }
 
 /// Why a backup can't be used.
-pub(crate) fn bad(name: &str, error: &BadBackup) -> Failure {
+pub(crate) fn backup_failure(name: &str, error: &BackupError) -> Failure {
     let exit = match error {
-        BadBackup::Newer { .. } => Exit::Incompatible,
-        BadBackup::Read(_) | BadBackup::Write(_) => Exit::Disk,
+        BackupError::TooNew { .. } => Exit::Incompatible,
+        BackupError::Read(_) | BackupError::Write(_) => Exit::Disk,
         _ => Exit::Damaged,
     };
-    let full = match error {
-        BadBackup::Write(error) if error.kind() == io::ErrorKind::StorageFull => {
+    let hint = match error {
+        BackupError::Write(error) if error.kind() == io::ErrorKind::StorageFull => {
             "; the partial output was discarded: free some disk space and try again"
         }
         _ => "",
     };
-    Failure::new(exit, format!("{name} {error}{full}"))
+    Failure::new(exit, format!("{name} {error}{hint}"))
 }
 
 /// The backup in `file`, or on standard input, from its begin.
@@ -155,78 +157,85 @@ pub(crate) fn open(file: &Path) -> Result<(String, BackupReader<Box<dyn Read>>),
     let input: Box<dyn Read> = Box::new(BufReader::with_capacity(256 * 1024, input));
     match BackupReader::open(input) {
         Ok(reader) => Ok((name, reader)),
-        Err(error) => Err(bad(&name, &error)),
+        Err(error) => Err(backup_failure(&name, &error)),
     }
 }
 
 fn open_file(file: &Path) -> Result<File, Failure> {
     File::open(file).map_err(|error| {
-        let why = format!("cannot read {}: {error}", file.display());
-        Failure::new(Exit::Disk, why)
+        let reason = format!("cannot read {}: {error}", file.display());
+        Failure::new(Exit::Disk, reason)
     })
 }
 
 /// `trellis backup info`
 fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
     let (name, mut reader) = open(file)?;
-    let (end, bytes) = if file.to_str() == Some("-") {
-        while reader.next_block().map_err(|error| bad(&name, &error))? {}
-        (reader.end().cloned(), reader.bytes())
+    let (trailer, bytes) = if file.to_str() == Some("-") {
+        while reader
+            .next_block()
+            .map_err(|error| backup_failure(&name, &error))?
+        {}
+        (reader.trailer().cloned(), reader.bytes_read())
     } else {
-        last_words(file).map_err(|error| bad(&name, &BadBackup::Read(error)))?
+        read_trailer(file).map_err(|error| backup_failure(&name, &BackupError::Read(error)))?
     };
-    let is_whole = end.is_some();
-    let said = text::facts(&name, reader.head(), end.as_ref(), bytes);
+    let is_complete = trailer.is_some();
+    let report = summary::to_json(&name, reader.header(), trailer.as_ref(), bytes);
     match as_json {
-        true => print(&format!("{said:#}\n")),
-        false => print(&text::described(&said)),
+        true => print(&format!("{report:#}\n")),
+        false => print(&summary::format_info(&report)),
     }
-    if is_whole {
+    if is_complete {
         return Ok(());
     }
-    let why = format!("{name} is incomplete: its trailer is missing");
-    Err(Failure::new(Exit::Damaged, why))
+    let reason = format!("{name} is incomplete: its trailer is missing");
+    Err(Failure::new(Exit::Damaged, reason))
 }
 
 /// The end of a backup, if it has one, and its length.
-fn last_words(file: &Path) -> io::Result<(Option<trellis_rpc::pb::BackupEnd>, u64)> {
+fn read_trailer(file: &Path) -> io::Result<(Option<trellis_rpc::pb::BackupTrailer>, u64)> {
     /// More than an end takes.
-    const TAIL: u64 = 4096;
+    const TAIL_BYTES: u64 = 4096;
     let mut file = File::open(file)?;
     let bytes = file.seek(SeekFrom::End(0))?;
-    file.seek(SeekFrom::Start(bytes.saturating_sub(TAIL)))?;
+    file.seek(SeekFrom::Start(bytes.saturating_sub(TAIL_BYTES)))?;
     let mut tail = Vec::new();
-    file.take(TAIL).read_to_end(&mut tail)?;
-    Ok((end_of_backup(&tail), bytes))
+    file.take(TAIL_BYTES).read_to_end(&mut tail)?;
+    Ok((find_trailer(&tail), bytes))
 }
 
 /// `trellis backup verify`
 fn verify(path: &Path, as_json: bool) -> Result<(), Failure> {
-    let said = with_latest(path, |file| verified(file, as_json))?;
-    let name = said["file"].as_str().unwrap_or_default();
+    let report = with_latest(path, |file| verify_file(file, as_json))?;
+    let name = report["file"].as_str().unwrap_or_default();
     match as_json {
-        true => print(&format!("{said:#}\n")),
-        false => print(&format!("{name} is valid\n{}", text::described(&said))),
+        true => print(&format!("{report:#}\n")),
+        false => print(&format!(
+            "{name} is valid\n{}",
+            summary::format_info(&report)
+        )),
     }
     Ok(())
 }
 
 /// Loads a backup as a restore would, and describes it.
-fn verified(file: &Path, is_quiet: bool) -> Result<Value, Failure> {
+fn verify_file(file: &Path, is_quiet: bool) -> Result<Value, Failure> {
     let (name, mut reader) = open(file)?;
     let mut progress = Progress::new(is_quiet);
-    let after = |reader: &BackupReader<_>| progress.update_backup("reading", reader);
-    load(&mut reader, |_, _| Ok(()), after).map_err(|error| bad(&name, &error))?;
-    Ok(text::facts(
+    let on_progress = |reader: &BackupReader<_>| progress.update_backup("reading", reader);
+    load_backup(&mut reader, |_, _| Ok(()), on_progress)
+        .map_err(|error| backup_failure(&name, &error))?;
+    Ok(summary::to_json(
         &name,
-        reader.head(),
-        reader.end(),
-        reader.bytes(),
+        reader.header(),
+        reader.trailer(),
+        reader.bytes_read(),
     ))
 }
 
 /// Writes to standard output, all of it or with an error.
-fn to_stdout(bytes: &[u8]) -> io::Result<()> {
+fn write_stdout(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
     out.flush()

@@ -24,7 +24,7 @@ pub(crate) fn status(admin: &AdminArgs, as_json: bool) -> Result<(), Failure> {
     if as_json {
         print(&format!("{status:#}\n"));
     } else {
-        print(&status::status(&status));
+        print(&status::format_status(&status));
     }
     Ok(())
 }
@@ -32,16 +32,16 @@ pub(crate) fn status(admin: &AdminArgs, as_json: bool) -> Result<(), Failure> {
 /// `trellis health`
 pub(crate) fn health(admin: &NodeArgs, wait_seconds: u64) -> Result<(), Failure> {
     let deadline = Instant::now() + Duration::from_secs(wait_seconds);
-    let said = loop {
+    let last_response = loop {
         // A new connection each time can reach another node behind the same name.
         let response = admin.connect()?.get("/readyz");
-        if response.as_ref().is_ok_and(|it| it.status == 200) || Instant::now() >= deadline {
+        if response.as_ref().is_ok_and(|reply| reply.status == 200) || Instant::now() >= deadline {
             break response?;
         }
         thread::sleep(Duration::from_millis(250));
     };
-    print(&status::health(&said.body));
-    if said.status == 200 {
+    print(&status::format_health(&last_response.body));
+    if last_response.status == 200 {
         Ok(())
     } else {
         Err(Failure::new(Exit::Failed, "the node is not ready"))
@@ -73,32 +73,32 @@ pub(crate) fn rebuild(
     data_dir: Option<&Path>,
     force: bool,
 ) -> Result<(), Failure> {
-    let Some(folder) = data_dir else {
-        let answer = admin.connect()?.post("/v1/rebuild", &json!({}))?;
-        return print_result(answer);
+    let Some(dir) = data_dir else {
+        let response = admin.connect()?.post("/v1/rebuild", &json!({}))?;
+        return print_result(response);
     };
-    if trellis_store::is_alone(folder) && !force {
+    if trellis_store::is_only_voter(dir) && !force {
         return Err(Failure::new(
             Exit::Failed,
             format!(
                 "the node in {} is the only voter of its cluster and has the only copy of its jobs, so a new member \
                  would start empty; pass --force to move them aside anyway",
-                folder.display()
+                dir.display()
             ),
         ));
     }
-    if trellis_store::Quarantine::is_ahead(folder) && !force {
+    if trellis_store::Quarantine::is_ahead(dir) && !force {
         return Err(Failure::new(
             Exit::Failed,
             format!(
                 "the node in {} has the only copy of jobs that the cluster has lost (docs/errors/quarantined.md); \
                  pass --force to move them aside anyway",
-                folder.display()
+                dir.display()
             ),
         ));
     }
-    crate::serve::private();
-    let evidence = trellis_store::rebuild(folder).map_err(storage::refused)?;
+    crate::serve::restrict_umask();
+    let evidence = trellis_store::rebuild(dir).map_err(storage::open_failure)?;
     print(&format!(
         "moved the data to {}; when restarted with initial_members or join, this node joins its cluster as a new \
          member\n",
@@ -108,8 +108,8 @@ pub(crate) fn rebuild(
 }
 
 /// `trellis member …`
-pub(crate) fn member(what: MemberCommand) -> Result<(), Failure> {
-    match what {
+pub(crate) fn member(command: MemberCommand) -> Result<(), Failure> {
+    match command {
         MemberCommand::List { admin, json } => {
             let members = admin.connect()?.get("/v1/members")?.into_result()?;
             if json {
@@ -129,8 +129,8 @@ pub(crate) fn member(what: MemberCommand) -> Result<(), Failure> {
             admin,
         } => {
             // It becomes a part of a path.
-            let sound = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-            if member.is_empty() || !member.bytes().all(sound) {
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+            if member.is_empty() || !member.bytes().all(is_allowed) {
                 return Err(Failure::new(
                     Exit::Usage,
                     format!(
@@ -147,9 +147,9 @@ pub(crate) fn member(what: MemberCommand) -> Result<(), Failure> {
         }
         MemberCommand::Unbind {
             new_cluster: Some(id),
-            data_dir: Some(folder),
+            data_dir: Some(dir),
             ..
-        } => found(&folder, &id),
+        } => bind_copied_dir(&dir, &id),
         MemberCommand::Unbind { admin, .. } => {
             print_result(admin.connect()?.post("/v1/unbind", &json!({}))?)
         }
@@ -157,21 +157,22 @@ pub(crate) fn member(what: MemberCommand) -> Result<(), Failure> {
 }
 
 /// The copied data folder becomes part of cluster `id`, or of a new one.
-fn found(folder: &Path, id: &str) -> Result<(), Failure> {
+fn bind_copied_dir(dir: &Path, id: &str) -> Result<(), Failure> {
     let cluster = match id {
         "" => ClusterId(rand::random::<u128>().max(1)),
         id => ClusterId::parse(&id.to_lowercase())
             .filter(|cluster| *cluster != ClusterId::NONE)
             .ok_or_else(|| {
-                let why = format!("invalid --new-cluster {id:?}; expected 32 hexadecimal digits");
-                Failure::new(Exit::Usage, why)
+                let reason =
+                    format!("invalid --new-cluster {id:?}; expected 32 hexadecimal digits");
+                Failure::new(Exit::Usage, reason)
             })?,
     };
-    trellis_store::bind_copy(folder, cluster).map_err(storage::refused)?;
+    trellis_store::bind_copy(dir, cluster).map_err(storage::open_failure)?;
     print(&format!(
         "the node in {} now belongs to cluster {cluster}: repeat this for the other copied directories with \
          `--new-cluster={cluster}`, then start all nodes with their new addresses in initial_members\n",
-        folder.display()
+        dir.display()
     ));
     Ok(())
 }

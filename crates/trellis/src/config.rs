@@ -157,7 +157,7 @@ pub(crate) struct Config {
 }
 
 /// Where the HTTP API is unless somebody says so.
-pub(crate) const API_LISTEN: &str = "127.0.0.1:11303";
+pub(crate) const DEFAULT_API_LISTEN: &str = "127.0.0.1:11303";
 
 impl Default for Config {
     fn default() -> Self {
@@ -182,7 +182,7 @@ impl Default for Config {
             tls_clients: "any".to_owned(),
             admin_tls: "off".to_owned(),
             admin_tls_dir: PathBuf::new(),
-            api_listen: API_LISTEN.to_owned(),
+            api_listen: DEFAULT_API_LISTEN.to_owned(),
             api_auth: String::new(),
             api_hosts: Vec::new(),
             api_url: String::new(),
@@ -227,83 +227,78 @@ impl Default for Config {
 /// A mistake in the configuration, as one sentence: the key, what was found and where, what is
 /// allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Mistake {
+pub(crate) struct ConfigError {
     /// The key.
     pub key: String,
     /// What was found, as written.
     pub found: String,
     /// Where: a file, a variable, a flag. Empty when it is not known any more.
-    pub place: String,
+    pub source: String,
     /// What is allowed.
-    pub allowed: String,
+    pub expected: String,
 }
 
-impl From<Mistake> for Failure {
-    fn from(mistake: Mistake) -> Self {
-        Self::new(Exit::Config, mistake.to_string())
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        Self::new(Exit::Config, error.to_string())
     }
 }
 
-impl Mistake {
+impl ConfigError {
     /// A mistake in the value of `key`.
-    pub(crate) fn new(key: &str, found: impl fmt::Display, allowed: impl Into<String>) -> Self {
+    pub(crate) fn new(key: &str, found: impl fmt::Display, expected: impl Into<String>) -> Self {
         Self {
             key: key.to_owned(),
             found: found.to_string(),
-            place: String::new(),
-            allowed: allowed.into(),
+            source: String::new(),
+            expected: expected.into(),
         }
     }
 
     /// With the reason for a bound, for one that comes from another key.
-    pub(crate) fn because(mut self, why: &str) -> Self {
-        self.allowed = format!("{} ({why})", self.allowed);
+    pub(crate) fn with_reason(mut self, reason: &str) -> Self {
+        self.expected = format!("{} ({reason})", self.expected);
         self
     }
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             key,
             found,
-            place,
-            allowed,
+            source,
+            expected,
         } = self;
         write!(f, "configuration: {key} is {found}")?;
-        if !place.is_empty() {
-            write!(f, " ({place})")?;
+        if !source.is_empty() {
+            write!(f, " ({source})")?;
         }
-        write!(f, "; expected {allowed}")
+        write!(f, "; expected {expected}")
     }
 }
 
 /// A configuration and, for each key that was said, where.
 #[derive(Clone, Debug)]
-pub(crate) struct Said {
+pub(crate) struct LoadedConfig {
     /// The merged values.
     pub config: Config,
     /// Key → place.
-    pub places: Vec<(String, String)>,
+    pub sources: Vec<(String, String)>,
 }
 
-impl Said {
+impl LoadedConfig {
     /// Fills in where the key of `mistake` was said.
-    pub(crate) fn locate(&self, mut mistake: Mistake) -> Mistake {
-        if let Some((_, place)) = self
-            .places
-            .iter()
-            .rev()
-            .find(|(key, _)| *key == mistake.key)
-        {
-            mistake.place.clone_from(place);
+    pub(crate) fn add_source(&self, mut error: ConfigError) -> ConfigError {
+        if let Some((_, source)) = self.sources.iter().rev().find(|(key, _)| *key == error.key) {
+            error.source.clone_from(source);
         }
-        mistake
+        error
     }
 }
 
 /// Variables named `TRELLIS_…` that are no keys of the file: the command line's own.
-const OWN_VARIABLES: [&str; 7] = [
+const CLI_VARIABLES: [&str; 7] = [
     "TRELLIS_CONFIG",
     "TRELLIS_ADDR",
     "TRELLIS_API",
@@ -319,15 +314,15 @@ const OWN_VARIABLES: [&str; 7] = [
 ///
 /// The first mistake: a file that cannot be read or is no TOML, an unknown key, a value of the
 /// wrong kind.
-pub(crate) fn read(args: &ServeArgs) -> Result<Said, Mistake> {
+pub(crate) fn load(args: &ServeArgs) -> Result<LoadedConfig, ConfigError> {
     let file = match &args.config {
         None => None,
         Some(path) => {
-            let place = path.display().to_string();
+            let source = path.display().to_string();
             let text = fs::read_to_string(path).map_err(|error| {
-                Mistake::new("--config", format!("{place} ({error})"), "a readable file")
+                ConfigError::new("--config", format!("{source} ({error})"), "a readable file")
             })?;
-            Some((place, text))
+            Some((source, text))
         }
     };
     let environment = env::vars_os().filter_map(|(name, value)| {
@@ -337,111 +332,111 @@ pub(crate) fn read(args: &ServeArgs) -> Result<Said, Mistake> {
     });
     let flags = args
         .overrides()
-        .map_err(|found| Mistake::new("--set", found, "KEY=VALUE, where KEY is a setting"))?;
-    layer(file, environment.collect(), flags)
+        .map_err(|found| ConfigError::new("--set", found, "KEY=VALUE, where KEY is a setting"))?;
+    merge_layers(file, environment.collect(), flags)
 }
 
 /// Merges the layers; pure, so that a test can say what the environment holds.
-fn layer(
+fn merge_layers(
     file: Option<(String, String)>,
     mut environment: Vec<(String, String)>,
     flags: Vec<(String, String, String)>,
-) -> Result<Said, Mistake> {
-    let kinds = Table::try_from(Config::default())
-        .map_err(|error| Mistake::new("defaults", error, "a table"))?;
-    let mut said = Said {
+) -> Result<LoadedConfig, ConfigError> {
+    let defaults = Table::try_from(Config::default())
+        .map_err(|error| ConfigError::new("defaults", error, "a table"))?;
+    let mut loaded = LoadedConfig {
         config: Config::default(),
-        places: Vec::new(),
+        sources: Vec::new(),
     };
-    let mut merged = kinds.clone();
+    let mut merged = defaults.clone();
 
-    if let Some((place, text)) = file {
+    if let Some((source, text)) = file {
         let table: Table = text.parse().map_err(|error: toml::de::Error| {
             let before = error.span().and_then(|span| text.get(..span.start));
             let line = before.map_or(0, |before| before.matches('\n').count()) + 1;
             let hint = match text
                 .lines()
                 .nth(line - 1)
-                .is_some_and(|it| it.contains('\u{a0}'))
+                .is_some_and(|content| content.contains('\u{a0}'))
             {
                 true => " (the line contains a no-break space)",
                 false => "",
             };
-            Mistake::new(
+            ConfigError::new(
                 "--config",
-                format!("{place}, line {line}: {}{hint}", one_line(error.message())),
+                format!("{source}, line {line}: {}{hint}", one_line(error.message())),
                 "TOML",
             )
         })?;
         for (key, value) in table {
-            put(&mut said, &mut merged, &key, value, &place)?;
+            set_key(&mut loaded, &mut merged, &key, value, &source)?;
         }
     }
 
     // In a fixed order, so that the same environment always has the same first mistake.
     environment.sort();
     for (variable, text) in environment {
-        if OWN_VARIABLES.contains(&variable.as_str()) || is_service_link(&variable) {
+        if CLI_VARIABLES.contains(&variable.as_str()) || is_service_link(&variable) {
             continue;
         }
         let key = variable["TRELLIS_".len()..].to_ascii_lowercase();
-        let value = value_of(kinds.get(&key), &text);
-        put(&mut said, &mut merged, &key, value, &variable)?;
+        let value = parse_value(defaults.get(&key), &text);
+        set_key(&mut loaded, &mut merged, &key, value, &variable)?;
     }
     for (flag, key, text) in flags {
-        let value = value_of(kinds.get(&key), &text);
-        put(&mut said, &mut merged, &key, value, &flag)?;
+        let value = parse_value(defaults.get(&key), &text);
+        set_key(&mut loaded, &mut merged, &key, value, &flag)?;
     }
 
-    said.config = merged.try_into().map_err(|error: toml::de::Error| {
-        Mistake::new(
+    loaded.config = merged.try_into().map_err(|error: toml::de::Error| {
+        ConfigError::new(
             "?",
             one_line(error.message()),
             "the settings in docs/reference/settings.md",
         )
     })?;
-    Ok(said)
+    Ok(loaded)
 }
 
 /// Takes one key's value into the merged table if it is of the key's kind.
-fn put(
-    said: &mut Said,
+fn set_key(
+    loaded: &mut LoadedConfig,
     merged: &mut Table,
     key: &str,
     value: Value,
-    place: &str,
-) -> Result<(), Mistake> {
+    source: &str,
+) -> Result<(), ConfigError> {
     if !merged.contains_key(key) {
-        let known: Vec<&str> = merged.keys().map(String::as_str).collect();
-        return Err(Mistake {
+        let keys: Vec<&str> = merged.keys().map(String::as_str).collect();
+        return Err(ConfigError {
             key: format!("\"{key}\""),
             found: "not a setting".to_owned(),
-            place: place.to_owned(),
-            allowed: format!("one of {}", known.join(", ")),
+            source: source.to_owned(),
+            expected: format!("one of {}", keys.join(", ")),
         });
     }
-    let value = values::normalize(key, &value).map_err(|allowed| Mistake {
-        place: place.to_owned(),
-        ..Mistake::new(key, &value, allowed)
+    let value = values::normalize(key, &value).map_err(|expected| ConfigError {
+        source: source.to_owned(),
+        ..ConfigError::new(key, &value, expected)
     })?;
     // Alone in a table, so that the decoder can only complain of this key.
-    let alone = Table::from_iter([(key.to_owned(), value.clone())]);
-    if let Err(error) = alone.try_into::<Config>() {
-        return Err(Mistake {
+    let single_key = Table::from_iter([(key.to_owned(), value.clone())]);
+    if let Err(error) = single_key.try_into::<Config>() {
+        return Err(ConfigError {
             key: key.to_owned(),
             found: value.to_string(),
-            place: place.to_owned(),
-            allowed: allowed_for(key, &one_line(error.message())),
+            source: source.to_owned(),
+            expected: expected_for_key(key, &one_line(error.message())),
         });
     }
     merged.insert(key.to_owned(), value);
-    said.places.push((key.to_owned(), place.to_owned()));
+    loaded.sources.push((key.to_owned(), source.to_owned()));
     Ok(())
 }
 
 /// What a variable or a flag means for a key whose default is `like`.
-fn value_of(like: Option<&Value>, text: &str) -> Value {
-    match like {
+fn parse_value(default: Option<&Value>, text: &str) -> Value {
+    match default {
         Some(Value::Integer(_)) => text.parse().map_or_else(|_| text.into(), Value::Integer),
         Some(Value::Boolean(_)) => text.parse().map_or_else(|_| text.into(), Value::Boolean),
         Some(Value::Array(_)) => Value::Array(
@@ -467,18 +462,18 @@ fn is_service_link(variable: &str) -> bool {
 }
 
 /// What may stand there; some settings have a narrower range than the integers that hold them.
-fn allowed_for(key: &str, message: &str) -> String {
+fn expected_for_key(key: &str, message: &str) -> String {
     let range = match key {
         "body_bytes_max" => (0, limits::BODY_BYTES_MAX),
         "keepalive_probes" => (1, 100),
         "disk_low_percent" => (0, 90),
-        _ => return allowed_by(message),
+        _ => return expected_from_serde(message),
     };
     format!("an integer from {} to {}", range.0, range.1)
 }
 
 /// Turns serde's "invalid type: string "x", expected u32" into what may stand there.
-fn allowed_by(message: &str) -> String {
+fn expected_from_serde(message: &str) -> String {
     match message.rsplit_once("expected ") {
         Some((_, "u8")) => "an integer from 0 to 255".to_owned(),
         Some((_, "u16")) => "an integer from 0 to 65535".to_owned(),
@@ -502,20 +497,20 @@ mod tests {
 
     /// Whoever works with a cluster from a shell of a node's machine has these set there.
     #[test]
-    fn no_variable_of_a_command_is_taken_for_a_setting() {
-        fn look(command: &clap::Command) {
+    fn cli_variables_lists_the_variables_of_all_commands() {
+        fn check_command(command: &clap::Command) {
             let variables = command.get_arguments().filter_map(clap::Arg::get_env);
             for variable in variables.filter_map(std::ffi::OsStr::to_str) {
                 assert!(
-                    OWN_VARIABLES.contains(&variable),
+                    CLI_VARIABLES.contains(&variable),
                     "{} of {}",
                     variable,
                     command.get_name()
                 );
             }
-            command.get_subcommands().for_each(look);
+            command.get_subcommands().for_each(check_command);
         }
-        look(&<crate::args::Cli as clap::CommandFactory>::command());
+        check_command(&<crate::args::Cli as clap::CommandFactory>::command());
     }
 
     fn file(text: &str) -> Option<(String, String)> {
@@ -530,8 +525,8 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_the_environment_and_that_over_the_file() {
-        let said = layer(
+    fn flags_override_the_environment_which_overrides_the_file() {
+        let loaded = merge_layers(
             file("port = 1\nbody_bytes_max = 1\nconnections_max = 1\nlisten = [\"::1\"]"),
             pairs(&[
                 ("TRELLIS_BODY_BYTES_MAX", "2"),
@@ -539,8 +534,8 @@ mod tests {
             ]),
             vec![("--set".into(), "connections_max".into(), "3".into())],
         )
-        .expect("all three layers are sound");
-        let config = said.config;
+        .expect("all three layers are valid");
+        let config = loaded.config;
         assert_eq!(
             (config.port, config.body_bytes_max, config.connections_max),
             (1, 2, 3)
@@ -548,18 +543,18 @@ mod tests {
         assert_eq!(config.listen, ["::1"]);
         assert_eq!(
             config.reads, "linearizable",
-            "what nobody said keeps its default"
+            "an unset key keeps its default"
         );
     }
 
     #[test]
-    fn a_mistake_is_one_sentence_that_names_key_found_place_and_allowed() {
-        let check = |file, environment: &[(&str, &str)], expect: &str| {
-            let mistake = layer(file, pairs(environment), Vec::new())
-                .expect_err(expect)
+    fn an_error_is_one_line_with_key_value_source_and_expectation() {
+        let check = |file, environment: &[(&str, &str)], prefix: &str| {
+            let error = merge_layers(file, pairs(environment), Vec::new())
+                .expect_err(prefix)
                 .to_string();
-            assert!(mistake.starts_with(expect), "got: {mistake}");
-            assert!(!mistake.contains('\n'), "one sentence: {mistake}");
+            assert!(error.starts_with(prefix), "got: {error}");
+            assert!(!error.contains('\n'), "not one line: {error}");
         };
         check(
             file("port = \"x\""),
@@ -595,26 +590,26 @@ mod tests {
 
     /// `enableServiceLinks` is on by default: a service named trellis must not stop its own pods.
     #[test]
-    fn kubernetes_service_links_are_no_settings() {
+    fn kubernetes_service_links_are_ignored() {
         let links = pairs(&[
             ("TRELLIS_SERVICE_HOST", "10.0.0.1"),
             ("TRELLIS_SERVICE_PORT_BEANSTALK", "11300"),
             ("TRELLIS_PORT_11300_TCP_ADDR", "10.0.0.1"),
         ]);
-        assert!(layer(None, links, Vec::new()).is_ok());
+        assert!(merge_layers(None, links, Vec::new()).is_ok());
     }
 
     /// Whoever runs commands beside a node has them in the same environment.
     #[test]
-    fn the_command_lines_own_variables_are_no_settings() {
-        let own = OWN_VARIABLES.map(|name| (name, "x"));
-        assert!(layer(None, pairs(&own), Vec::new()).is_ok());
+    fn cli_variables_are_ignored() {
+        let variables = CLI_VARIABLES.map(|name| (name, "x"));
+        assert!(merge_layers(None, pairs(&variables), Vec::new()).is_ok());
     }
 
     #[test]
-    fn what_is_shown_is_read_back_as_it_was() {
-        let shown = toml::to_string(&Config::default()).expect("the defaults can be shown");
-        let said = layer(file(&shown), Vec::new(), Vec::new()).expect("and read");
-        assert_eq!(said.config, Config::default());
+    fn the_defaults_round_trip_through_toml() {
+        let text = toml::to_string(&Config::default()).expect("the defaults serialize");
+        let loaded = merge_layers(file(&text), Vec::new(), Vec::new()).expect("the defaults parse");
+        assert_eq!(loaded.config, Config::default());
     }
 }

@@ -12,35 +12,35 @@ use trellis_node::upkeep::DRAINED;
 use crate::exit::{Exit, Failure};
 
 /// Between two questions.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the node may take beyond what it was given: to hand over, and to close what is left.
-const BEYOND: Duration = Duration::from_secs(20);
+const GRACE_PERIOD: Duration = Duration::from_secs(20);
 
 /// Begins to drain the node, and says each step until it is drained.
 ///
 /// # Errors
 ///
 /// The node does not answer any more, or takes longer than it was given.
-pub(crate) fn waiting(admin: &NodeArgs, seconds: u64) -> Result<(), Failure> {
+pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failure> {
     let node = admin.connect()?;
     let path = format!("/v1/drain?wait={seconds}");
-    let until = Instant::now() + Duration::from_secs(seconds) + BEYOND;
+    let deadline = Instant::now() + Duration::from_secs(seconds) + GRACE_PERIOD;
     node.post(&path, &json!({}))?.into_result()?;
-    let mut said = String::new();
-    while said != DRAINED {
-        if Instant::now() >= until {
+    let mut last_step = String::new();
+    while last_step != DRAINED {
+        if Instant::now() >= deadline {
             return Err(Failure::new(
                 Exit::Failed,
-                format!("the drain timed out: {said}"),
+                format!("the drain timed out: {last_step}"),
             ));
         }
-        thread::sleep(ASK_AGAIN);
+        thread::sleep(POLL_INTERVAL);
         let status = node.get("/v1/status")?.into_result()?;
         let step = status.get("drain").and_then(Value::as_str);
-        if let Some(step) = step.filter(|step| *step != said) {
+        if let Some(step) = step.filter(|step| *step != last_step) {
             print(&format!("{step}\n"));
-            said = step.to_owned();
+            last_step = step.to_owned();
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use crate::{
     exit::{Exit, Failure},
-    serve::signals::{Signals, Told},
+    serve::signals::{SignalAction, Signals},
 };
 
 /// Returns at the first signal that would stop a node.
@@ -14,7 +14,7 @@ pub(crate) fn run() -> Result<(), Failure> {
     runtime.block_on(async {
         let mut signals = Signals::new()?;
         eprintln!("idle until SIGTERM or SIGINT; no node is running");
-        while signals.next().await != Told::Stop {}
+        while signals.next().await != SignalAction::Stop {}
         Ok(())
     })
 }

@@ -8,13 +8,12 @@ mod backup;
 mod commands;
 mod config;
 mod drain;
-mod gather;
 mod idle;
 mod local;
 mod manual;
 mod memory;
-mod moving;
-mod others;
+mod metrics;
+mod peers;
 mod ports;
 mod progress;
 mod recover;
@@ -25,6 +24,7 @@ mod serve;
 mod settings;
 mod telemetry;
 mod token;
+mod transfer;
 mod utc;
 
 use std::process::ExitCode;
@@ -36,9 +36,9 @@ use trellis_cli::{
 };
 
 use args::{Cli, Command, ConfigCommand, ServeArgs, TubesCommand, UpgradeCommand};
-use config::Said;
+use config::LoadedConfig;
 use exit::{Exit, Failure};
-use serve::protect::Guards;
+use serve::security::PortSecurity;
 use settings::Settings;
 
 /// It gives back what a wave of jobs took, and takes less time than the system's own
@@ -54,7 +54,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 static ALLOCATOR_OPTIONS: &[u8; 29] = b"narenas:4,dirty_decay_ms:500\0";
 
 /// Parses the command line, or else its translation from another spelling.
-fn parse() -> Result<Cli, clap::Error> {
+fn parse_args() -> Result<Cli, clap::Error> {
     let arguments: Vec<_> = std::env::args_os().collect();
     let matches = args::help::command()
         .try_get_matches_from(&arguments)
@@ -67,7 +67,7 @@ fn parse() -> Result<Cli, clap::Error> {
 }
 
 fn main() -> ExitCode {
-    let cli = match parse() {
+    let cli = match parse_args() {
         Ok(cli) => cli,
         Err(error) => {
             // `--help` and `--version` come here too.
@@ -92,7 +92,7 @@ fn main() -> ExitCode {
         Command::Webhooks { what } => outgoing::webhooks(what),
         Command::Schedules { what } => outgoing::schedules(*what),
         Command::Outgoing { what } => outgoing::outgoing(what),
-        Command::Tubes { what } => tubes(what),
+        Command::Tubes { what } => tubes_command(what),
         Command::Member { what } => commands::member(what),
         Command::Group { what } => groups::run(what),
         Command::Upgrade {
@@ -101,8 +101,8 @@ fn main() -> ExitCode {
         Command::Upgrade {
             what: UpgradeCommand::Check(args),
         } => upgrade::check(&args),
-        Command::Import(args) => moving::import(&args),
-        Command::Export(args) => moving::export(&args),
+        Command::Import(args) => transfer::import(&args),
+        Command::Export(args) => transfer::export(&args),
         Command::Snapshot { admin } => commands::snapshot(&admin),
         Command::Backup { what } => backup::run(what),
         Command::Restore {
@@ -130,7 +130,7 @@ fn main() -> ExitCode {
         Command::Drain {
             wait: Some(seconds),
             admin,
-        } => drain::waiting(&admin, seconds),
+        } => drain::drain_and_wait(&admin, seconds),
         Command::Scale { to, admin } => scale::run(&admin, &to),
         Command::Rebuild {
             data_dir,
@@ -145,20 +145,20 @@ fn main() -> ExitCode {
             manual::completions(shell);
             Ok(())
         }
-        Command::Man { folder } => manual::pages(&folder),
+        Command::Man { folder: dir } => manual::write_man_pages(&dir),
     };
     match result {
         Ok(()) => Exit::Done.into(),
-        Err(ended) => {
-            telemetry::last_line(&ended);
-            ended.exit.into()
+        Err(failure) => {
+            telemetry::print_exit_reason(&failure);
+            failure.exit.into()
         }
     }
 }
 
 /// `trellis tubes …`
-fn tubes(what: TubesCommand) -> Result<(), Failure> {
-    match what {
+fn tubes_command(command: TubesCommand) -> Result<(), Failure> {
+    match command {
         TubesCommand::List {
             admin,
             api,
@@ -188,23 +188,23 @@ fn tubes(what: TubesCommand) -> Result<(), Failure> {
 }
 
 /// `trellis config …`
-fn config_command(what: ConfigCommand) -> Result<(), Failure> {
-    match what {
+fn config_command(command: ConfigCommand) -> Result<(), Failure> {
+    match command {
         ConfigCommand::Check { skip_files, serve } => {
-            let (_, settings) = settings_of(&serve)?;
-            if let Some(doubt) = settings.doubts.first() {
-                return Err(doubt.clone().into());
+            let (_, settings) = load_settings(&serve)?;
+            if let Some(warning) = settings.warnings.first() {
+                return Err(warning.clone().into());
             }
             if !skip_files {
-                Guards::open(&settings)?;
+                PortSecurity::open(&settings)?;
             }
             println!("the configuration of {} is valid", settings.name);
         }
         ConfigCommand::Show(args) => {
-            let (said, settings) = settings_of(&args)?;
-            let shown = toml::to_string(&settings.in_force(said.config))
+            let (loaded, settings) = load_settings(&args)?;
+            let text = toml::to_string(&settings.effective_config(loaded.config))
                 .map_err(|error| Failure::new(Exit::Defect, error.to_string()))?;
-            print!("{shown}");
+            print!("{text}");
         }
     }
     Ok(())
@@ -215,8 +215,8 @@ fn config_command(what: ConfigCommand) -> Result<(), Failure> {
 /// # Errors
 ///
 /// [`Exit::Config`] with one sentence about the first mistake.
-fn settings_of(args: &ServeArgs) -> Result<(Said, Settings), Failure> {
-    let said = config::read(args)?;
-    let settings = Settings::check(&said)?;
-    Ok((said, settings))
+fn load_settings(args: &ServeArgs) -> Result<(LoadedConfig, Settings), Failure> {
+    let loaded = config::load(args)?;
+    let settings = Settings::check(&loaded)?;
+    Ok((loaded, settings))
 }

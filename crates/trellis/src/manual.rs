@@ -19,15 +19,15 @@ pub(crate) fn completions(shell: Shell) {
 /// # Errors
 ///
 /// That a file can't be written there.
-pub(crate) fn pages(folder: &Path) -> Result<(), Failure> {
+pub(crate) fn write_man_pages(dir: &Path) -> Result<(), Failure> {
     // `serve -v` calls itself as beanstalkd does; a page needs a name of its own.
-    let named = help::command()
+    let command = help::command()
         .mut_subcommand("serve", |serve| serve.display_name("trellis-serve"))
         .mut_subcommand("config", |config| {
             config
                 .mut_subcommand("check", |check| check.display_name("trellis-config-check"))
                 .mut_subcommand("show", |show| show.display_name("trellis-config-show"))
         });
-    clap_mangen::generate_to(named, folder)
-        .map_err(|error| Failure::new(Exit::DataDir, format!("{}: {error}", folder.display())))
+    clap_mangen::generate_to(command, dir)
+        .map_err(|error| Failure::new(Exit::DataDir, format!("{}: {error}", dir.display())))
 }

@@ -14,7 +14,7 @@ pub(crate) struct Ports {
 
 impl Ports {
     /// The ports of node `index`; `None` if they are beyond 65535.
-    pub(crate) fn of(base: u16, index: u16) -> Option<Self> {
+    pub(crate) fn for_node(base: u16, index: u16) -> Option<Self> {
         let clients = index.checked_mul(10)?.checked_add(base)?;
         Some(Self {
             clients,
@@ -30,9 +30,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_i_is_ten_ports_further() {
+    fn consecutive_nodes_are_ten_ports_apart() {
         assert_eq!(
-            Ports::of(11300, 2),
+            Ports::for_node(11300, 2),
             Some(Ports {
                 clients: 11320,
                 peers: 11321,
@@ -40,6 +40,6 @@ mod tests {
                 api: 11323
             })
         );
-        assert_eq!(Ports::of(65530, 1), None);
+        assert_eq!(Ports::for_node(65530, 1), None);
     }
 }

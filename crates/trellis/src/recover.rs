@@ -5,17 +5,18 @@ use std::path::Path;
 use serde_json::{Value, json};
 use trellis_cli::output::print;
 use trellis_consensus::{Member, Position};
-use trellis_node::membership::Sighting;
-use trellis_store::{OpenError, StoreOptions, Survivor};
+use trellis_node::membership::SurveyResponse;
+use trellis_store::{OfflineReplica, OpenError, StoreOptions};
 use trellis_types::NodeId;
 
 use crate::{
     args::ServeArgs,
     exit::{Exit, Failure},
-    others::{self, Others},
+    load_settings,
+    peers::{self, PeerResponses},
     serve::{self, storage},
     settings::Settings,
-    settings_of, utc,
+    utc,
 };
 
 /// `trellis recover`
@@ -27,72 +28,76 @@ pub(crate) fn run(
     force: bool,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let (_, settings) = settings_of(args)?;
-    let folder = &settings.data_dir;
-    let skip = |why: String| {
+    let (_, settings) = load_settings(args)?;
+    let dir = &settings.data_dir;
+    let skip = |reason: String| {
         match as_json {
             true => print(&format!(
                 "{:#}\n",
-                json!({ "recovered": false, "why": why })
+                json!({ "recovered": false, "why": reason })
             )),
-            false => print(&format!("nothing to do: {why}\n")),
+            false => print(&format!("nothing to do: {reason}\n")),
         }
         Ok(())
     };
     if let Some(name) = only_on.filter(|name| *name != settings.name) {
         return skip(format!("this node is {}, not {name}", settings.name));
     }
-    serve::private();
-    let survivor = match Survivor::open(folder, StoreOptions::default()) {
+    serve::restrict_umask();
+    let survivor = match OfflineReplica::open(dir, StoreOptions::default()) {
         Err(OpenError::NoNode { .. }) if if_needed => {
-            return skip(format!("{} contains no cluster data", folder.display()));
+            return skip(format!("{} contains no cluster data", dir.display()));
         }
-        result => result.map_err(storage::refused)?,
+        result => result.map_err(storage::open_failure)?,
     };
-    let unwritable = |error| {
-        let why = format!("cannot write {}: {error}", folder.display());
-        Failure::new(Exit::Disk, why)
+    let write_failure = |error| {
+        let reason = format!("cannot write {}: {error}", dir.display());
+        Failure::new(Exit::Disk, reason)
     };
-    let previous = survivor.identity().succeeds.map(|it| it.to_string());
-    if let (true, Some(previous), Some(named)) = (if_needed, previous, give_up)
-        && previous.eq_ignore_ascii_case(named)
+    let previous = survivor
+        .identity()
+        .replaced_cluster
+        .map(|id| id.to_string());
+    if let (true, Some(previous), Some(requested)) = (if_needed, previous, give_up)
+        && previous.eq_ignore_ascii_case(requested)
     {
-        survivor.finish_recovery().map_err(unwritable)?;
+        survivor.finish_recovery().map_err(write_failure)?;
         return skip(format!("this node has already replaced cluster {previous}"));
     }
-    let others = ask_others(&settings, &survivor)?;
+    let responses = survey_members(&settings, &survivor)?;
     let cluster = survivor
         .identity()
         .cluster
         .map(|cluster| cluster.to_string());
     let cluster = cluster.unwrap_or_default();
-    let refused = why_not(&survivor, &others, force);
-    let mut said = facts(&survivor, &cluster, &others);
-    said["refused"] = json!(refused);
+    let refusal = refusal_reason(&survivor, &responses, force);
+    let mut report = build_report(&survivor, &cluster, &responses);
+    report["refused"] = json!(refusal);
 
-    let Some(named) = give_up else {
+    let Some(requested) = give_up else {
         match as_json {
-            true => print(&format!("{said:#}\n")),
-            false => print(&described(&said, folder)),
+            true => print(&format!("{report:#}\n")),
+            false => print(&format_report(&report, dir)),
         }
         return Ok(());
     };
-    if named.to_lowercase() != cluster {
-        let why = format!("--give-up is {named:?}, but this node belongs to cluster {cluster}");
-        return Err(Failure::new(Exit::Usage, why));
+    if requested.to_lowercase() != cluster {
+        let reason =
+            format!("--give-up is {requested:?}, but this node belongs to cluster {cluster}");
+        return Err(Failure::new(Exit::Usage, reason));
     }
-    if let Some(why) = refused {
-        return Err(Failure::new(Exit::Failed, why));
+    if let Some(reason) = refusal {
+        return Err(Failure::new(Exit::Failed, reason));
     }
     let name = survivor.identity().name.clone();
-    let new = survivor.go_on_alone().map_err(unwritable)?;
+    let new_cluster = survivor.force_new_cluster().map_err(write_failure)?;
     if as_json {
-        said["recovered"] = true.into();
-        said["new_cluster"] = new.to_string().into();
-        print(&format!("{said:#}\n"));
+        report["recovered"] = true.into();
+        report["new_cluster"] = new_cluster.to_string().into();
+        print(&format!("{report:#}\n"));
     } else {
         print(&format!(
-            "{name} is now the first node of cluster {new} and has kept all its data: start it, then start the \
+            "{name} is now the first node of cluster {new_cluster} and has kept all its data: start it, then start the \
              other nodes with empty directories (`trellis rebuild --data-dir DIR` moves their data aside)\n"
         ));
     }
@@ -100,32 +105,42 @@ pub(crate) fn run(
 }
 
 /// All other members, where the survivor last knew them.
-fn ask_others(settings: &Settings, survivor: &Survivor) -> Result<Others, Failure> {
+fn survey_members(
+    settings: &Settings,
+    survivor: &OfflineReplica,
+) -> Result<PeerResponses, Failure> {
     let me = survivor.identity().node;
     let members = survivor.membership().members.values();
-    others::ask(
+    peers::survey_blocking(
         settings,
         members.filter(|member| member.id != me).cloned().collect(),
     )
 }
 
 /// Those who are still what the survivor's membership says.
-fn present<'a>(
-    survivor: &Survivor,
-    others: &'a Others,
-) -> impl Iterator<Item = (&'a Member, &'a Sighting)> {
+fn responding_members<'a>(
+    survivor: &OfflineReplica,
+    responses: &'a PeerResponses,
+) -> impl Iterator<Item = (&'a Member, &'a SurveyResponse)> {
     let cluster = survivor.identity().cluster;
-    others
+    responses
         .iter()
-        .filter_map(|(member, heard)| Some((member, heard.as_ref().ok()?)))
-        .filter(move |(member, seen)| seen.node == member.id && seen.cluster == cluster)
+        .filter_map(|(member, result)| Some((member, result.as_ref().ok()?)))
+        .filter(move |(member, response)| response.node == member.id && response.cluster == cluster)
 }
 
 /// Why the cluster is not to be given up, and what helps instead.
-fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> {
+fn refusal_reason(
+    survivor: &OfflineReplica,
+    responses: &PeerResponses,
+    force: bool,
+) -> Option<String> {
     let me = survivor.identity().node;
-    let present: Vec<_> = present(survivor, others).collect();
-    if let Some((member, _)) = present.iter().find(|(_, seen)| seen.leader.is_some()) {
+    let responding: Vec<_> = responding_members(survivor, responses).collect();
+    if let Some((member, _)) = responding
+        .iter()
+        .find(|(_, response)| response.leader.is_some())
+    {
         return Some(format!(
             "{} has a leader, so the cluster is still running; start this node, or give it an empty directory",
             member.name
@@ -133,7 +148,7 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
     }
     if survivor.is_ahead() {
         // The others have newer terms, but their logs lack committed entries.
-        let running = present.first();
+        let running = responding.first();
         return running.map(|(member, _)| {
             format!(
                 "{} is still running: stop all other nodes first",
@@ -141,11 +156,11 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
             )
         });
     }
-    let with_me = present.iter().map(|(member, _)| member.id).chain([me]);
+    let available = responding.iter().map(|(member, _)| member.id).chain([me]);
     // Alone and quarantined: an earlier call ended before the quarantine did.
-    let goes_on = survivor.quarantined().is_none() || !present.is_empty();
-    if goes_on && survivor.membership().is_majority(&with_me.collect()) {
-        let names: Vec<&str> = present
+    let is_startable = survivor.quarantine_reason().is_none() || !responding.is_empty();
+    if is_startable && survivor.membership().is_majority(&available.collect()) {
+        let names: Vec<&str> = responding
             .iter()
             .map(|(member, _)| member.name.as_str())
             .collect();
@@ -157,18 +172,22 @@ fn why_not(survivor: &Survivor, others: &Others, force: bool) -> Option<String> 
             ),
         });
     }
-    let newer = |seen: &Sighting| is_newer(seen.last, survivor.last());
-    if let Some((member, seen)) = present.iter().find(|(_, seen)| newer(seen)) {
+    let has_newer_log =
+        |response: &SurveyResponse| is_newer(response.last_log, survivor.last_position());
+    if let Some((member, response)) = responding
+        .iter()
+        .find(|(_, response)| has_newer_log(response))
+    {
         return Some(format!(
             "{} at {} has a newer log, up to {}: stop that node and recover it instead",
             member.name,
             member.address,
-            shown(seen.last)
+            format_position(response.last_log)
         ));
     }
-    match survivor.quarantined() {
-        Some(why) if !force => Some(format!(
-            "this node is quarantined: {why}; recover another node, or pass --force"
+    match survivor.quarantine_reason() {
+        Some(reason) if !force => Some(format!(
+            "this node is quarantined: {reason}; recover another node, or pass --force"
         )),
         _ => None,
     }
@@ -180,70 +199,70 @@ fn is_newer(theirs: Option<Position>, ours: Position) -> bool {
     theirs.is_some_and(|theirs| rank(theirs) > rank(ours))
 }
 
-fn shown(position: Option<Position>) -> String {
+fn format_position(position: Option<Position>) -> String {
     match position {
         Some(position) => format!("{}/{}", position.term, position.index),
         None => "unknown".to_owned(),
     }
 }
 
-fn facts(survivor: &Survivor, cluster: &str, others: &Others) -> Value {
-    let last = survivor.last();
+fn build_report(survivor: &OfflineReplica, cluster: &str, responses: &PeerResponses) -> Value {
+    let last = survivor.last_position();
     let machine = survivor.machine();
-    let (server, at) = (machine.server(), machine.now().0);
-    let others = others.iter().map(|(member, heard)| {
-        let is_present = present(survivor, others).any(|(it, _)| it.id == member.id);
-        let says = match heard {
-            Ok(seen) if is_present => {
-                format!("responds but has no leader; its log ends with {}", shown(seen.last))
+    let (server, last_ms) = (machine.server(), machine.now().0);
+    let responses = responses.iter().map(|(member, result)| {
+        let is_responding = responding_members(survivor, responses).any(|(responder, _)| responder.id == member.id);
+        let description = match result {
+            Ok(response) if is_responding => {
+                format!("responds but has no leader; its log ends with {}", format_position(response.last_log))
             }
             Ok(_) => "the address now belongs to another node".to_owned(),
-            Err(why) => why.clone(),
+            Err(reason) => reason.clone(),
         };
-        json!({ "name": member.name, "address": member.address, "present": is_present, "says": says })
+        json!({ "name": member.name, "address": member.address, "present": is_responding, "says": description })
     });
     json!({
         "cluster": cluster,
         "name": survivor.identity().name,
         "node": NodeId(survivor.identity().node.0).to_string(),
-        "last": shown(Some(last)),
-        "last_ms": at,
-        "last_at": utc::shown(at),
+        "last": format_position(Some(last)),
+        "last_ms": last_ms,
+        "last_at": utc::format_time(last_ms),
         "jobs": server.ready + server.reserved + server.delayed + server.buried,
         "ready": server.ready,
         "reserved": server.reserved,
         "delayed": server.delayed,
         "buried": server.buried,
         "has_lost_entries": survivor.is_ahead(),
-        "others": others.collect::<Vec<_>>(),
+        "others": responses.collect::<Vec<_>>(),
     })
 }
 
-fn described(said: &Value, folder: &Path) -> String {
-    let text = |key: &str| said[key].as_str().unwrap_or_default();
+fn format_report(report: &Value, dir: &Path) -> String {
+    let text = |key: &str| report[key].as_str().unwrap_or_default();
     let mut lines = format!(
         "{} of cluster {} has {} jobs: {} ready, {} reserved, {} delayed, {} buried\n\
          its log ends with {} (term/index), written about {}\n",
         text("name"),
         text("cluster"),
-        said["jobs"],
-        said["ready"],
-        said["reserved"],
-        said["delayed"],
-        said["buried"],
+        report["jobs"],
+        report["ready"],
+        report["reserved"],
+        report["delayed"],
+        report["buried"],
         text("last"),
         text("last_at"),
     );
-    for other in said["others"].as_array().into_iter().flatten() {
-        let of = |key: &str| other[key].as_str().unwrap_or_default();
+    for other in report["others"].as_array().into_iter().flatten() {
+        let field = |key: &str| other[key].as_str().unwrap_or_default();
         lines.push_str(&format!(
             "{} at {}: {}\n",
-            of("name"),
-            of("address"),
-            of("says")
+            field("name"),
+            field("address"),
+            field("says")
         ));
     }
-    let choice = match said["has_lost_entries"] == true {
+    let advice = match report["has_lost_entries"] == true {
         true => {
             "This node has committed entries that its cluster has lost, so recover it even if other logs are newer"
         }
@@ -252,13 +271,13 @@ fn described(said: &Value, folder: &Path) -> String {
              and otherwise the one whose log ends with the highest term, then index"
         }
     };
-    lines.push_str(&match said["refused"].as_str() {
-        Some(why) => format!("recovery refused: {why}\n"),
+    lines.push_str(&match report["refused"].as_str() {
+        Some(reason) => format!("recovery refused: {reason}\n"),
         None => format!(
-            "changes acknowledged after {} that did not reach this node will be lost. {choice}.\nto recover \
+            "changes acknowledged after {} that did not reach this node will be lost. {advice}.\nto recover \
              this node: trellis recover --data-dir {} --give-up {}\n",
             text("last_at"),
-            folder.display(),
+            dir.display(),
             text("cluster"),
         ),
     });

@@ -8,23 +8,23 @@ use std::{
 
 use serde_json::json;
 use trellis_cli::output::print;
-use trellis_store::{BackupReader, NewNode, RestoreError, StoreOptions, holds_node, restore};
+use trellis_store::{BackupReader, NewNode, RestoreError, StoreOptions, contains_node, restore};
 
 use crate::{
     args::ServeArgs,
-    backup::{self, text},
+    backup::{self, summary},
     exit::{Exit, Failure},
-    others,
+    load_settings, peers,
     progress::Progress,
     serve::storage,
     settings::Settings,
-    settings_of, utc,
+    utc,
 };
 
 /// How long the other initial members are waited for; whoever runs this before each start tries again.
-const OTHERS_WITHIN: Duration = Duration::from_secs(600);
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(600);
 
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// `trellis restore`
 pub(crate) fn run(
@@ -33,57 +33,60 @@ pub(crate) fn run(
     as_json: bool,
     serve: &ServeArgs,
 ) -> Result<(), Failure> {
-    let (_, settings) = settings_of(serve)?;
-    if let Some(why) = nothing_to_do(&settings, if_empty)? {
+    let (_, settings) = load_settings(serve)?;
+    if let Some(reason) = skip_reason(&settings, if_empty)? {
         match as_json {
-            true => print(&format!("{:#}\n", json!({ "restored": false, "why": why }))),
-            false => print(&format!("nothing to do: {why}\n")),
+            true => print(&format!(
+                "{:#}\n",
+                json!({ "restored": false, "why": reason })
+            )),
+            false => print(&format!("nothing to do: {reason}\n")),
         }
         return Ok(());
     }
-    crate::serve::private();
+    crate::serve::restrict_umask();
     // A failed restore leaves the data directory empty, so an older backup can follow.
     backup::with_latest(file, |file| restore_file(file, &settings, as_json))
 }
 
 fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), Failure> {
-    let folder = &settings.data_dir;
+    let dir = &settings.data_dir;
     let (name, mut reader) = backup::open(file)?;
-    let head = reader.head().clone();
+    let header = reader.header().clone();
     if !as_json {
         eprintln!(
             "restoring {name}, written {} ({} ago): jobs completed since then will run again, and jobs added since \
              then are missing",
-            utc::shown(head.written),
-            utc::age(head.written)
+            utc::format_time(header.written_at_ms),
+            utc::format_age(header.written_at_ms)
         );
     }
     let mut progress = Progress::new(as_json);
-    let after = |reader: &BackupReader<_>| progress.update_backup("restoring", reader);
+    let on_progress = |reader: &BackupReader<_>| progress.update_backup("restoring", reader);
     let node = NewNode {
         name: settings.name.clone(),
         address: settings.peer_address.clone(),
     };
-    let options = StoreOptions::default().in_memory(settings.memory_bytes_max);
-    let restored = restore(folder, &mut reader, &node, options, after);
+    let options = StoreOptions::default().scaled_to_memory(settings.memory_bytes_max);
+    let restored = restore(dir, &mut reader, &node, options, on_progress);
     drop(progress);
     let restored = restored.map_err(|error| match error {
-        RestoreError::Folder(error) => storage::refused(error),
-        RestoreError::Backup(error) => backup::bad(&name, &error),
+        RestoreError::DataDir(error) => storage::open_failure(error),
+        RestoreError::Backup(error) => backup::backup_failure(&name, &error),
     })?;
     if as_json {
-        let mut said = text::facts(&name, &head, reader.end(), reader.bytes());
-        said["restored"] = true.into();
-        said["new_cluster"] = restored.cluster.to_string().into();
-        said["new_node"] = restored.node.to_string().into();
-        print(&format!("{said:#}\n"));
+        let mut report = summary::to_json(&name, &header, reader.trailer(), reader.bytes_read());
+        report["restored"] = true.into();
+        report["new_cluster"] = restored.cluster.to_string().into();
+        report["new_node"] = restored.node.to_string().into();
+        print(&format!("{report:#}\n"));
         return Ok(());
     }
     print(&format!(
         "restored {} jobs to {} as cluster {}: start {} with `trellis serve` and the same settings, and the other \
          nodes with empty directories\n",
         restored.jobs,
-        folder.display(),
+        dir.display(),
         restored.cluster,
         settings.name,
     ));
@@ -95,48 +98,45 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
 /// # Errors
 ///
 /// The others' cluster lives: a restored one would do the same jobs beside it.
-fn nothing_to_do(settings: &Settings, if_empty: bool) -> Result<Option<String>, Failure> {
-    let folder = &settings.data_dir;
-    if if_empty && holds_node(folder) {
-        return Ok(Some(format!(
-            "{} already contains a node",
-            folder.display()
-        )));
+fn skip_reason(settings: &Settings, if_empty: bool) -> Result<Option<String>, Failure> {
+    let dir = &settings.data_dir;
+    if if_empty && contains_node(dir) {
+        return Ok(Some(format!("{} already contains a node", dir.display())));
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let heard = others::ask(settings, others::configured(settings))?;
-        let mut formed = heard.iter().filter_map(|(member, heard)| {
-            let seen = heard.as_ref().ok().filter(|seen| seen.formed)?;
-            Some((&member.address, seen.cluster?))
+        let survey = peers::survey_blocking(settings, peers::configured(settings))?;
+        let mut members_with_log = survey.iter().filter_map(|(member, survey)| {
+            let response = survey.as_ref().ok().filter(|response| response.has_log)?;
+            Some((&member.address, response.cluster?))
         });
-        if let Some((address, cluster)) = formed.next() {
-            let lives = format!("{address} is a node of cluster {cluster}");
+        if let Some((address, cluster)) = members_with_log.next() {
+            let description = format!("{address} is a node of cluster {cluster}");
             return match if_empty {
-                true => Ok(Some(format!("{lives}, which this node can join"))),
+                true => Ok(Some(format!("{description}, which this node can join"))),
                 false => Err(Failure::new(
                     Exit::Failed,
                     format!(
-                        "{lives}: stop all nodes of the old cluster first, or both clusters would run the same \
+                        "{description}: stop all nodes of the old cluster first, or both clusters would run the same \
                          jobs; to test a restore alongside it, give this node a separate initial_members"
                     ),
                 )),
             };
         }
-        let silent = heard.iter().find_map(|(member, heard)| {
-            let why = heard.as_ref().err()?;
-            Some(format!("{}: {why}", member.address))
+        let unreachable = survey.iter().find_map(|(member, survey)| {
+            let reason = survey.as_ref().err()?;
+            Some(format!("{}: {reason}", member.address))
         });
-        let Some(silent) = silent.filter(|_| if_empty) else {
+        let Some(unreachable) = unreachable.filter(|_| if_empty) else {
             return Ok(None);
         };
-        if begun.elapsed() > OTHERS_WITHIN {
-            let why = format!("some initial members do not respond ({silent})");
-            return Err(Failure::new(Exit::Temporary, why));
+        if started_at.elapsed() > MEMBERS_TIMEOUT {
+            let reason = format!("some initial members do not respond ({unreachable})");
+            return Err(Failure::new(Exit::Temporary, reason));
         }
         eprintln!(
-            "waiting for all initial members to respond, in case their cluster is still running ({silent})"
+            "waiting for all initial members to respond, in case their cluster is still running ({unreachable})"
         );
-        thread::sleep(ASK_AGAIN);
+        thread::sleep(POLL_INTERVAL);
     }
 }

@@ -1,25 +1,25 @@
 //! `trellis serve`: one node, from the first line of its configuration to its last goodbye.
 
-mod assemble;
 pub(crate) mod backups;
-mod inherited;
-mod leave;
-pub(crate) mod protect;
 mod removed;
+pub(crate) mod security;
+mod shutdown;
 pub(crate) mod signals;
+mod socket_activation;
+mod startup;
 pub(crate) mod storage;
-mod supervisor;
+mod systemd;
 
 use std::{fs, io, net::TcpListener, num::NonZero, sync::Arc, thread};
 
 use nix::unistd;
-use trellis_beanstalk::{Door, DoorSettings, KeepAlive, Listen};
+use trellis_beanstalk::{Frontend, FrontendSettings, KeepAlive, Listen};
 use trellis_http::{AdfSettings, AdminPort, ApiPort, ApiSettings};
 
 use trellis_service::Capacity;
 use trellis_types::limits;
 
-use protect::Guards;
+use security::PortSecurity;
 
 use crate::{
     args::ServeArgs,
@@ -36,47 +36,47 @@ use crate::{
 /// Every way in which a node does not start or does not go on; see [`Exit`].
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
-        die_with(parent)?;
+        die_with_parent(parent)?;
     }
-    let said = config::read(args)?;
-    if said.config.log_format == "json" {
-        telemetry::speak_json();
+    let loaded = config::load(args)?;
+    if loaded.config.log_format == "json" {
+        telemetry::enable_json();
     }
-    let mut settings = Settings::check(&said)?;
+    let mut settings = Settings::check(&loaded)?;
     let tag = args.die_with_parent.map(|_| settings.name.clone());
-    telemetry::start(&settings, tag);
-    for doubt in &settings.doubts {
-        tracing::warn!("{doubt}");
+    telemetry::init_logging(&settings, tag);
+    for warning in &settings.warnings {
+        tracing::warn!("{warning}");
     }
-    for line in args.unused_flags() {
-        tracing::warn!("{line}");
+    for message in args.ignored_flag_warnings() {
+        tracing::warn!("{message}");
     }
-    leave::on_failure();
-    let descriptors = descriptors();
-    let connections = within_memory(settings.memory_bytes_max, settings.connections_max);
-    settings.connections_max = within(descriptors, connections);
+    shutdown::install_failure_hooks();
+    let descriptors = raise_descriptor_limit();
+    let connections = fit_to_memory(settings.memory_bytes_max, settings.connections_max);
+    settings.connections_max = fit_to_descriptors(descriptors, connections);
 
     // Whatever can be refused is refused before anything is written.
-    let sockets = inherited::sockets()?;
-    let door = if sockets.is_empty() {
-        Door::bind(door_settings(&settings))
+    let sockets = socket_activation::inherited_sockets()?;
+    let frontend = if sockets.is_empty() {
+        Frontend::bind(frontend_settings(&settings))
     } else {
         tracing::info!("using the service manager's sockets; ignoring `listen` and `port`");
-        Door::inherit(door_settings(&settings), sockets)
+        Frontend::inherit(frontend_settings(&settings), sockets)
     }
     .map_err(|error| Failure::new(Exit::System, format!("{error} (listen)")))?;
     // Clients' sockets are as the operator's umask wants them; the data folder is for this user alone.
-    private();
-    let in_use = |key: &str, address, error: io::Error| {
-        let why = match error.kind() {
+    restrict_umask();
+    let bind_failure = |key: &str, address, error: io::Error| {
+        let reason = match error.kind() {
             io::ErrorKind::AddrInUse => "another process is using the address".to_owned(),
             _ => error.to_string(),
         };
-        let why = format!("cannot listen on {address}: {why} ({key})");
-        Failure::new(Exit::System, why)
+        let reason = format!("cannot listen on {address}: {reason} ({key})");
+        Failure::new(Exit::System, reason)
     };
     let admin = AdminPort::bind(settings.admin_listen)
-        .map_err(|error| in_use("admin_listen", settings.admin_listen, error))?;
+        .map_err(|error| bind_failure("admin_listen", settings.admin_listen, error))?;
     let api = match &settings.api {
         None => None,
         Some(api) => match ApiPort::bind(api.address) {
@@ -86,31 +86,31 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
                 tracing::info!(%error, "starting without the HTTP API: cannot listen on {address}; set api_listen to use another address");
                 None
             }
-            Err(error) => return Err(in_use("api_listen", api.address, error)),
+            Err(error) => return Err(bind_failure("api_listen", api.address, error)),
         },
     };
     let adf = settings.adf.as_ref().map(|adf| {
-        ApiPort::bind(adf.address).map_err(|error| in_use("adf_listen", adf.address, error))
+        ApiPort::bind(adf.address).map_err(|error| bind_failure("adf_listen", adf.address, error))
     });
     let adf = adf.transpose()?;
     // Taken for good when storage is open; here only so that a mistake is told in time.
     TcpListener::bind(settings.peer_listen)
-        .map_err(|error| in_use("peer_listen", settings.peer_listen, error))?;
+        .map_err(|error| bind_failure("peer_listen", settings.peer_listen, error))?;
     if let Some(user) = &settings.user {
         become_user(user)?;
     }
     // Read again later, so the user that this process is by now has to be able to.
-    let guards = Guards::open(&settings)?;
-    protect::warn_of_open_ports(&settings);
-    let door = door.secured(guards.clients.clone());
+    let security = PortSecurity::open(&settings)?;
+    security::warn_if_admin_is_open(&settings);
+    let frontend = frontend.with_tls(security.client_handshakes.clone());
     let mut capacity = Capacity::for_memory(settings.memory_bytes_max);
     capacity.connections =
         api_connections(descriptors, settings.connections_max).min(capacity.connections);
-    let api = api.map(|port| Api {
-        port: guards.secure(port),
+    let api = api.map(|port| ApiListener {
+        port: security.secure_api(port),
         settings: ApiSettings {
             capacity,
-            access: guards.api.clone(),
+            access: security.api_access.clone(),
             push: Arc::default(),
             hosts: settings
                 .api
@@ -125,32 +125,34 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
                 .unwrap_or_default(),
         },
     });
-    let adf = adf.zip(settings.adf.clone()).map(|(port, adf)| Adf {
-        port,
-        settings: ApiSettings {
-            capacity,
-            access: guards.adf.clone(),
-            push: Arc::default(),
-            hosts: adf.hosts,
-            price_per_million: None,
-            sqs: Default::default(),
-        },
-        pulls: adf.pulls,
-    });
+    let adf = adf
+        .zip(settings.adf.clone())
+        .map(|(port, adf)| AdfListener {
+            port,
+            settings: ApiSettings {
+                capacity,
+                access: security.adf_access.clone(),
+                push: Arc::default(),
+                hosts: adf.hosts,
+                price_per_million: None,
+                sqs: Default::default(),
+            },
+            pulls: adf.pulls,
+        });
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .worker_threads(workers(
+        .worker_threads(worker_threads(
             thread::available_parallelism().map_or(1, NonZero::get),
         ))
         .thread_name("trellis")
         .build()
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
-    let running = assemble::run(Arc::new(settings), door, admin, guards, (api, adf));
-    let result = runtime.block_on(running);
-    leave::within_bounds(match &result {
+    let serving = startup::run(Arc::new(settings), frontend, admin, security, (api, adf));
+    let result = runtime.block_on(serving);
+    shutdown::limit_exit_time(match &result {
         Ok(()) => Exit::Done,
-        Err(ended) => ended.exit,
+        Err(failure) => failure.exit,
     });
     // Tasks that are still there hold nothing that is not on disk.
     runtime.shutdown_background();
@@ -161,20 +163,20 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
 }
 
 /// The HTTP API of a node that has one.
-struct Api {
+struct ApiListener {
     port: ApiPort,
     settings: ApiSettings,
 }
 
 /// The port for clients of Adf.QueueServer, of a node that has one.
-struct Adf {
+struct AdfListener {
     port: ApiPort,
     settings: ApiSettings,
     pulls: AdfSettings,
 }
 
 /// What this process makes from now on is for its own user alone: jobs are private.
-pub(crate) fn private() {
+pub(crate) fn restrict_umask() {
     use rustix::fs::Mode;
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }
@@ -182,38 +184,38 @@ pub(crate) fn private() {
 /// Threads that run tasks on a machine with `cores`: half as many. Log, state and RocksDB's own work
 /// have threads beside them, and every hand-over from one worker to another costs more than most
 /// tasks do; what may take long goes to other threads anyway.
-fn workers(cores: usize) -> usize {
+fn worker_threads(cores: usize) -> usize {
     cores.div_ceil(2)
 }
 
 /// Descriptors beside those of clients: files of storage, peers, listeners.
-const DESCRIPTORS_BESIDE: usize = 1_024;
+const RESERVED_DESCRIPTORS: usize = 1_024;
 
 /// Raises the number of descriptors to what the system lets this process have; `None` is without end.
-fn descriptors() -> Option<usize> {
+fn raise_descriptor_limit() -> Option<usize> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
         maximum: limit.maximum,
     };
-    let have = match setrlimit(Resource::Nofile, raised) {
+    let available = match setrlimit(Resource::Nofile, raised) {
         Ok(()) => limit.maximum,
         Err(_) => limit.current,
     };
-    have.and_then(|have| usize::try_from(have).ok())
+    available.and_then(|available| usize::try_from(available).ok())
 }
 
 /// How many connections may be allowed: storage that is refused a descriptor is storage that failed, so clients must
 /// not be able to use them up.
-fn within(descriptors: Option<usize>, connections_max: usize) -> usize {
-    let Some(have) = descriptors else {
+fn fit_to_descriptors(descriptors: Option<usize>, connections_max: usize) -> usize {
+    let Some(available) = descriptors else {
         return connections_max;
     };
-    let allowed = connections_for(have);
+    let allowed = client_connections(available);
     if allowed < connections_max {
         tracing::info!(
-            descriptors = have,
+            descriptors = available,
             connections_max = allowed,
             "the connection limit is lower than configured: raise the file descriptor limit (ulimit -n)"
         );
@@ -223,7 +225,7 @@ fn within(descriptors: Option<usize>, connections_max: usize) -> usize {
 
 /// How many beanstalkd connections fit. An idle one takes about 8 KiB with its socket, and a busy one three times as
 /// much outside the shared budgets, but jobs may use most of the memory.
-fn within_memory(bytes: u64, connections_max: usize) -> usize {
+fn fit_to_memory(bytes: u64, connections_max: usize) -> usize {
     let allowed = crate::memory::share(bytes, 64 * 1024, connections_max);
     if allowed < connections_max {
         tracing::info!(
@@ -236,47 +238,51 @@ fn within_memory(bytes: u64, connections_max: usize) -> usize {
 }
 
 /// Connections that leave enough of `descriptors` for everything else.
-fn connections_for(descriptors: usize) -> usize {
-    descriptors.saturating_sub(DESCRIPTORS_BESIDE.min(descriptors / 2))
+fn client_connections(descriptors: usize) -> usize {
+    descriptors.saturating_sub(RESERVED_DESCRIPTORS.min(descriptors / 2))
 }
 
 /// Connections of the HTTP API: a quarter of the descriptors that beanstalkd clients leave.
 fn api_connections(descriptors: Option<usize>, clients: usize) -> usize {
-    let left = descriptors.map_or(usize::MAX, |have| have.saturating_sub(clients));
-    (left / 4).min(limits::API_CONNECTIONS_MAX)
+    let remaining = descriptors.map_or(usize::MAX, |available| available.saturating_sub(clients));
+    (remaining / 4).min(limits::API_CONNECTIONS_MAX)
 }
 
 /// Ends this process when its parent ends.
-fn die_with(parent: i32) -> Result<(), Failure> {
+fn die_with_parent(parent: i32) -> Result<(), Failure> {
     use rustix::process::{Signal, getppid, set_parent_process_death_signal};
-    let orphan = || Failure::new(Exit::System, "the parent process has exited");
+    let parent_exited = || Failure::new(Exit::System, "the parent process has exited");
     set_parent_process_death_signal(Some(Signal::TERM))
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
     // It may have ended before we asked to be told.
     match getppid() {
         Some(pid) if pid.as_raw_nonzero().get() == parent => Ok(()),
-        _ => Err(orphan()),
+        _ => Err(parent_exited()),
     }
 }
 
 /// Gives up this user's rights for those of `name`, and of its groups.
 fn become_user(name: &str) -> Result<(), Failure> {
-    let failed =
-        |why: String| Failure::new(Exit::System, format!("cannot switch to user {name}: {why}"));
+    let to_failure = |reason: String| {
+        Failure::new(
+            Exit::System,
+            format!("cannot switch to user {name}: {reason}"),
+        )
+    };
     let user = unistd::User::from_name(name)
-        .map_err(|error| failed(error.to_string()))?
-        .ok_or_else(|| failed("no such user".to_owned()))?;
+        .map_err(|error| to_failure(error.to_string()))?
+        .ok_or_else(|| to_failure("no such user".to_owned()))?;
     if user.uid == unistd::geteuid() {
         return Ok(());
     }
-    let c_name = std::ffi::CString::new(name).map_err(|error| failed(error.to_string()))?;
+    let c_name = std::ffi::CString::new(name).map_err(|error| to_failure(error.to_string()))?;
     unistd::initgroups(&c_name, user.gid)
         .and_then(|()| unistd::setgid(user.gid))
         .and_then(|()| unistd::setuid(user.uid))
-        .map_err(|error| failed(error.to_string()))
+        .map_err(|error| to_failure(error.to_string()))
 }
 
-fn door_settings(settings: &Settings) -> DoorSettings {
+fn frontend_settings(settings: &Settings) -> FrontendSettings {
     let listen = settings.listen.iter().map(|listen| match listen {
         settings::Listen::Tcp(address) => Listen::Tcp(*address),
         settings::Listen::Tls(address) => Listen::Tls(*address),
@@ -287,9 +293,9 @@ fn door_settings(settings: &Settings) -> DoorSettings {
         let bodies = (settings.body_bytes_max as usize).saturating_mul(4);
         crate::memory::share(settings.memory_bytes_max, divisor, max).max(bodies.min(max))
     };
-    DoorSettings {
-        allow: settings.protection.listen_allow.clone(),
-        proxies: settings.protection.proxy_protocol_from.clone(),
+    FrontendSettings {
+        allow: settings.security.listen_allow.clone(),
+        proxies: settings.security.proxy_protocol_from.clone(),
         body_bytes_max: settings.body_bytes_max,
         keep_alive: KeepAlive {
             idle,
@@ -297,8 +303,8 @@ fn door_settings(settings: &Settings) -> DoorSettings {
             probes,
             user_timeout: settings.user_timeout,
         },
-        owed_bytes_max: buffer(32, limits::OWED_BYTES_MAX),
-        arriving_bytes_max: buffer(32, limits::ARRIVING_BYTES_MAX),
+        unsent_reply_bytes_max: buffer(32, limits::UNSENT_REPLY_BYTES_MAX),
+        input_bytes_max: buffer(32, limits::PARTIAL_BODY_BYTES_MAX),
         pipelined_commands_max: crate::memory::share(
             settings.memory_bytes_max,
             32 * 1024,
@@ -306,7 +312,7 @@ fn door_settings(settings: &Settings) -> DoorSettings {
         ),
         watches_max: crate::memory::share(settings.memory_bytes_max, 8 * 1024, usize::MAX),
         large_bodies_bytes_max: buffer(64, limits::LARGE_BODIES_BYTES_MAX),
-        ..DoorSettings::on(listen.collect())
+        ..FrontendSettings::new(listen.collect())
     }
 }
 
@@ -338,17 +344,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_the_cores_run_tasks_and_one_always_does() {
-        assert_eq!([1, 2, 3, 4, 64].map(workers), [1, 1, 2, 2, 32]);
+    fn worker_threads_are_half_the_cores_rounded_up() {
+        assert_eq!([1, 2, 3, 4, 64].map(worker_threads), [1, 1, 2, 2, 32]);
     }
 
     #[test]
     fn clients_leave_descriptors_for_storage_and_peers() {
-        assert_eq!(connections_for(100_000), 98_976);
-        assert_eq!(connections_for(1_024), 512);
-        assert_eq!(connections_for(0), 0);
-        let api = [100_000, 21_024, 1_024]
-            .map(|have| api_connections(Some(have), connections_for(have).min(20_000)));
+        assert_eq!(client_connections(100_000), 98_976);
+        assert_eq!(client_connections(1_024), 512);
+        assert_eq!(client_connections(0), 0);
+        let api = [100_000, 21_024, 1_024].map(|available| {
+            api_connections(Some(available), client_connections(available).min(20_000))
+        });
         assert_eq!(api, [10_000, 256, 128]);
     }
 }

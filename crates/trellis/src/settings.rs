@@ -1,7 +1,7 @@
 mod api;
 mod checks;
 mod outgoing;
-mod protection;
+mod security;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -10,15 +10,16 @@ use trellis_push::PushSettings;
 use trellis_types::limits;
 
 use crate::{
-    config::{Config, Mistake, Said},
+    config::{Config, ConfigError, LoadedConfig},
     memory,
 };
-pub(crate) use api::{Adf, Api};
+pub(crate) use api::{AdfPortSettings, ApiPortSettings};
 use checks::{
-    address, check_filter, check_name, check_user, differ, host_name, host_port, least_lease,
-    listens_to, parse_listen, quoted, reachable, seconds, within,
+    check_distinct, check_filter, check_host_port, check_name, check_peer_address,
+    check_peer_listen, check_seconds, check_user, host_name, in_range, min_node_lease_ms,
+    parse_listen, quoted, resolve_address,
 };
-pub(crate) use protection::Protection;
+pub(crate) use security::SecuritySettings;
 
 /// What the configuration means: checked once at start-up. Holding one is the proof.
 #[derive(Clone, Debug)]
@@ -36,11 +37,11 @@ pub(crate) struct Settings {
     /// Where the admin port is.
     pub admin_listen: SocketAddr,
     /// How the ports are protected.
-    pub protection: Protection,
+    pub security: SecuritySettings,
     /// Where the HTTP API is; `None` without.
-    pub api: Option<Api>,
+    pub api: Option<ApiPortSettings>,
     /// Where clients of Adf.QueueServer connect; `None` without.
-    pub adf: Option<Adf>,
+    pub adf: Option<AdfPortSettings>,
     /// What this node may send by itself.
     pub push: PushSettings,
     /// Name → peer address of every node of the first boot; this node among them, unless it joins.
@@ -85,13 +86,13 @@ pub(crate) struct Settings {
     pub log_json: bool,
     /// What will go wrong one day. `config check` refuses it; a node that an earlier version started with it starts, and
     /// warns.
-    pub doubts: Vec<Mistake>,
+    pub warnings: Vec<ConfigError>,
 }
 
 /// What a node needs at least, and a little for jobs.
 pub(crate) const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
 /// Of a system that does not say what there is.
-const MEMORY_BYTES_UNKNOWN: u64 = 1024 * 1024 * 1024;
+const MEMORY_BYTES_FALLBACK: u64 = 1024 * 1024 * 1024;
 
 /// One address that clients connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,12 +111,12 @@ impl Settings {
     /// # Errors
     ///
     /// The first mistake, with the place where its key was said.
-    pub(crate) fn check(said: &Said) -> Result<Self, Mistake> {
-        Self::check_config(&said.config).map_err(|mistake| said.locate(mistake))
+    pub(crate) fn check(loaded: &LoadedConfig) -> Result<Self, ConfigError> {
+        Self::check_config(&loaded.config).map_err(|error| loaded.add_source(error))
     }
 
     /// The configuration with what stands for an empty key.
-    pub(crate) fn in_force(&self, config: Config) -> Config {
+    pub(crate) fn effective_config(&self, config: Config) -> Config {
         Config {
             name: self.name.clone(),
             peer_address: self.peer_address.clone(),
@@ -124,8 +125,8 @@ impl Settings {
         }
     }
 
-    fn check_config(config: &Config) -> Result<Self, Mistake> {
-        let mut doubts = Vec::new();
+    fn check_config(config: &Config) -> Result<Self, ConfigError> {
+        let mut warnings = Vec::new();
         let name = if config.name.is_empty() {
             host_name()
         } else {
@@ -134,7 +135,7 @@ impl Settings {
         check_name("name", &name)?;
 
         if config.listen.is_empty() {
-            return Err(Mistake::new(
+            return Err(ConfigError::new(
                 "listen",
                 "empty",
                 "at least one ADDR, ADDR:PORT, tls:ADDR:PORT or unix:PATH",
@@ -144,30 +145,30 @@ impl Settings {
         for text in &config.listen {
             listen.extend(parse_listen(text, config.port)?);
         }
-        let peer_listen = address("peer_listen", &config.peer_listen)?;
-        let admin_listen = address("admin_listen", &config.admin_listen)?;
+        let peer_listen = resolve_address("peer_listen", &config.peer_listen)?;
+        let admin_listen = resolve_address("admin_listen", &config.admin_listen)?;
 
-        differ(&listen, peer_listen, admin_listen)?;
-        let api = Api::check(config, &listen, [peer_listen, admin_listen])?;
+        check_distinct(&listen, peer_listen, admin_listen)?;
+        let api = ApiPortSettings::check(config, &listen, [peer_listen, admin_listen])?;
         let others = [peer_listen, admin_listen].into_iter();
         let others = others.chain(api.iter().map(|api| api.address));
-        let adf = Adf::check(config, &listen, others)?;
+        let adf = AdfPortSettings::check(config, &listen, others)?;
 
-        let protection = Protection::check(config, &listen)?;
+        let security = SecuritySettings::check(config, &listen)?;
 
         let mut initial_members: BTreeMap<String, String> = BTreeMap::new();
         for text in &config.initial_members {
             let Some((member, address)) = text.split_once('=') else {
-                return Err(Mistake::new(
+                return Err(ConfigError::new(
                     "initial_members",
                     quoted(text),
                     "entries of the form NAME=HOST:PORT",
                 ));
             };
             check_name("initial_members", member)?;
-            host_port("initial_members", address)?;
+            check_host_port("initial_members", address)?;
             if initial_members.values().any(|other| other == address) {
-                return Err(Mistake::new(
+                return Err(ConfigError::new(
                     "initial_members",
                     format!("a list with {address} twice"),
                     "unique addresses",
@@ -177,7 +178,7 @@ impl Settings {
                 .insert(member.to_owned(), address.to_owned())
                 .is_some()
             {
-                return Err(Mistake::new(
+                return Err(ConfigError::new(
                     "initial_members",
                     format!("a list with {member} twice"),
                     "unique names",
@@ -185,7 +186,7 @@ impl Settings {
             }
         }
         for text in &config.join {
-            host_port("join", text)?;
+            check_host_port("join", text)?;
         }
         let mut join = config.join.clone();
         // Lets all nodes share one configuration, including those that are added later.
@@ -194,7 +195,7 @@ impl Settings {
         }
         if !initial_members.is_empty() && join.is_empty() && !initial_members.contains_key(&name) {
             let names: Vec<&str> = initial_members.keys().map(String::as_str).collect();
-            return Err(Mistake::new(
+            return Err(ConfigError::new(
                 "name",
                 quoted(&name),
                 format!("a name listed in initial_members ({})", names.join(", ")),
@@ -207,19 +208,19 @@ impl Settings {
         } else {
             config.peer_listen.clone()
         };
-        host_port("peer_address", &peer_address)?;
+        check_host_port("peer_address", &peer_address)?;
         let others = initial_members
             .iter()
             .filter(|(member, _)| **member != name)
             .map(|(_, address)| address)
             .chain(&join);
-        reachable(&peer_address, others.clone())?;
-        doubts.extend(listens_to(peer_listen, &peer_address, others).err());
+        check_peer_address(&peer_address, others.clone())?;
+        warnings.extend(check_peer_listen(peer_listen, &peer_address, others).err());
         if initial_members.is_empty() && join.is_empty() {
             initial_members.insert(name.clone(), peer_address.clone());
         }
 
-        let body_bytes_max = within(
+        let body_bytes_max = in_range(
             "body_bytes_max",
             config.body_bytes_max.into(),
             0,
@@ -229,7 +230,7 @@ impl Settings {
             "lease" => KeepReservations::Lease,
             "ttr" => KeepReservations::Ttr,
             other => {
-                return Err(Mistake::new(
+                return Err(ConfigError::new(
                     "keep_reservations",
                     quoted(other),
                     "lease or ttr",
@@ -240,7 +241,7 @@ impl Settings {
             "linearizable" => false,
             "local" => true,
             other => {
-                return Err(Mistake::new(
+                return Err(ConfigError::new(
                     "reads",
                     quoted(other),
                     "linearizable or local",
@@ -250,46 +251,52 @@ impl Settings {
         let log_json = match config.log_format.as_str() {
             "text" => false,
             "json" => true,
-            other => return Err(Mistake::new("log_format", quoted(other), "text or json")),
+            other => {
+                return Err(ConfigError::new(
+                    "log_format",
+                    quoted(other),
+                    "text or json",
+                ));
+            }
         };
         check_filter(&config.log)?;
         check_user(&config.user)?;
 
-        let heartbeat = within("heartbeat_ms", config.heartbeat_ms, 10, 10_000)?;
-        let shortest = within(
+        let heartbeat = in_range("heartbeat_ms", config.heartbeat_ms, 10, 10_000)?;
+        let election_min = in_range(
             "election_min_ms",
             config.election_min_ms,
             heartbeat * 2,
             60_000,
         )
-        .map_err(|mistake| mistake.because("at least twice heartbeat_ms"))?;
-        let longest = within(
+        .map_err(|error| error.with_reason("at least twice heartbeat_ms"))?;
+        let election_max = in_range(
             "election_max_ms",
             config.election_max_ms,
-            shortest + 1,
+            election_min + 1,
             120_000,
         )
-        .map_err(|mistake| mistake.because("greater than election_min_ms"))?;
-        let lease = within(
+        .map_err(|error| error.with_reason("greater than election_min_ms"))?;
+        let lease = in_range(
             "node_lease_ms",
             config.node_lease_ms,
-            longest * 2,
+            election_max * 2,
             3_600_000,
         )
-        .map_err(|mistake| mistake.because("at least twice election_max_ms"))?;
-        let safe = within(
+        .map_err(|error| error.with_reason("at least twice election_max_ms"))?;
+        let safe_lease = in_range(
             "node_lease_ms",
             lease,
-            least_lease(heartbeat, longest),
+            min_node_lease_ms(heartbeat, election_max),
             3_600_000,
         );
-        doubts.extend(safe.err().map(|mistake| {
-            mistake.because(
+        warnings.extend(safe_lease.err().map(|error| {
+            error.with_reason(
                 "a node without a leader disconnects its clients after 0.8 of the lease, and replacing a failed \
                  leader can take twice election_max_ms",
             )
         }));
-        let connections = within(
+        let connections = in_range(
             "connections_max",
             config.connections_max as u64,
             1,
@@ -297,8 +304,13 @@ impl Settings {
         )?;
 
         let memory_bytes_max = match config.memory_bytes_max {
-            0 => memory::available().unwrap_or(MEMORY_BYTES_UNKNOWN),
-            said => within("memory_bytes_max", said, MEMORY_BYTES_MIN, i64::MAX as u64)?,
+            0 => memory::available().unwrap_or(MEMORY_BYTES_FALLBACK),
+            configured => in_range(
+                "memory_bytes_max",
+                configured,
+                MEMORY_BYTES_MIN,
+                i64::MAX as u64,
+            )?,
         };
         Ok(Self {
             name,
@@ -307,7 +319,7 @@ impl Settings {
             peer_listen,
             peer_address,
             admin_listen,
-            protection,
+            security,
             api,
             adf,
             push: outgoing::check(config, memory_bytes_max)?,
@@ -320,7 +332,7 @@ impl Settings {
             reads_local,
             keep_reservations,
             node_lease: Duration::from_millis(lease),
-            commit_timeout: Duration::from_millis(within(
+            commit_timeout: Duration::from_millis(in_range(
                 "commit_timeout_ms",
                 config.commit_timeout_ms,
                 100,
@@ -328,15 +340,15 @@ impl Settings {
             )?),
             heartbeat: Duration::from_millis(heartbeat),
             election: (
-                Duration::from_millis(shortest),
-                Duration::from_millis(longest),
+                Duration::from_millis(election_min),
+                Duration::from_millis(election_max),
             ),
             disk_low: (
                 config.disk_low_bytes,
-                within("disk_low_percent", config.disk_low_percent.into(), 0, 90)? as u8,
+                in_range("disk_low_percent", config.disk_low_percent.into(), 0, 90)? as u8,
             ),
             downtime_max: Duration::from_secs(
-                within(
+                in_range(
                     "downtime_max_hours",
                     config.downtime_max_hours,
                     0,
@@ -344,16 +356,16 @@ impl Settings {
                 )? * 3600,
             ),
             keepalive: (
-                seconds("keepalive_idle_s", config.keepalive_idle_s)?,
-                seconds("keepalive_interval_s", config.keepalive_interval_s)?,
-                within("keepalive_probes", config.keepalive_probes.into(), 1, 100)? as u32,
+                check_seconds("keepalive_idle_s", config.keepalive_idle_s)?,
+                check_seconds("keepalive_interval_s", config.keepalive_interval_s)?,
+                in_range("keepalive_probes", config.keepalive_probes.into(), 1, 100)? as u32,
             ),
-            user_timeout: seconds("user_timeout_s", config.user_timeout_s)?,
-            drain_timeout: seconds("drain_timeout_s", config.drain_timeout_s)?,
+            user_timeout: check_seconds("user_timeout_s", config.user_timeout_s)?,
+            drain_timeout: check_seconds("drain_timeout_s", config.drain_timeout_s)?,
             user: (!config.user.is_empty()).then(|| config.user.clone()),
             log: config.log.clone(),
             log_json,
-            doubts,
+            warnings,
         })
     }
 }

@@ -19,44 +19,44 @@ use crate::{
 };
 
 /// Whether whoever reads standard error expects JSON on every line.
-static JSON: AtomicBool = AtomicBool::new(false);
+static JSON_OUTPUT: AtomicBool = AtomicBool::new(false);
 
 /// From now on also what is said beside the log, as the reason why the process ends, is JSON.
-pub(crate) fn speak_json() {
-    JSON.store(true, Ordering::SeqCst);
+pub(crate) fn enable_json() {
+    JSON_OUTPUT.store(true, Ordering::SeqCst);
 }
 
 /// The reason why the process ends: its last line on standard error.
-pub(crate) fn last_line(ended: &Failure) {
-    say(&ended.message, Some(ended.exit));
+pub(crate) fn print_exit_reason(failure: &Failure) {
+    print_error(&failure.message, Some(failure.exit));
 }
 
 /// A line beside the log, in the log's format and in one piece.
-pub(crate) fn say(why: &str, exit: Option<Exit>) {
-    let line = if JSON.load(Ordering::SeqCst) {
+pub(crate) fn print_error(message: &str, exit: Option<Exit>) {
+    let line = if JSON_OUTPUT.load(Ordering::SeqCst) {
         let mut now = String::new();
         // Writing to a string cannot fail.
         let _ = SystemTime.format_time(&mut Writer::new(&mut now));
-        let mut line = json!({ "timestamp": now, "level": "ERROR", "message": why });
+        let mut line = json!({ "timestamp": now, "level": "ERROR", "message": message });
         if let Some(exit) = exit {
             line["exit_code"] = (exit as u8).into();
         }
         format!("{line}\n")
     } else {
-        format!("trellis: {why}\n")
+        format!("trellis: {message}\n")
     };
     // `eprintln!` would panic where nobody hears it any more.
     let _ = io::stderr().write_all(line.as_bytes());
 }
 
 /// Whether [`speak_json`] was called.
-pub(crate) fn speaks_json() -> bool {
-    JSON.load(Ordering::SeqCst)
+pub(crate) fn is_json_enabled() -> bool {
+    JSON_OUTPUT.load(Ordering::SeqCst)
 }
 
 /// Sends what is logged to standard error, with colours on a terminal only. `tag` stands before
 /// each line when several nodes share one terminal.
-pub(crate) fn start(settings: &Settings, tag: Option<String>) {
+pub(crate) fn init_logging(settings: &Settings, tag: Option<String>) {
     // Checked when the settings were made; should it fail all the same, the default will do.
     let filter = EnvFilter::try_new(with_quiet_libraries(&settings.log)).unwrap_or_default();
     let builder = tracing_subscriber::fmt()
@@ -65,30 +65,30 @@ pub(crate) fn start(settings: &Settings, tag: Option<String>) {
         .with_target(false)
         // A standard error that nobody reads any more is no reason to panic.
         .log_internal_errors(false)
-        .with_writer(Tagged {
+        .with_writer(TaggedStderr {
             tag: tag.filter(|_| !settings.log_json),
         });
-    let started = if settings.log_json {
+    let result = if settings.log_json {
         builder.json().flatten_event(true).try_init()
     } else {
         builder.try_init()
     };
-    if let Err(error) = started {
+    if let Err(error) = result {
         eprintln!("trellis: cannot initialize logging: {error}");
     }
 }
 
 /// What openraft's lines are filtered by.
-const RAFT: &str = "openraft";
+const OPENRAFT_TARGET: &str = "openraft";
 
-static SILENT: AtomicBool = AtomicBool::new(false);
+static MUTED: AtomicBool = AtomicBool::new(false);
 
 /// From now on nothing is logged: the reason why the process ends is to be the last line, and other threads see the
 /// consequences of it before they are gone.
-pub(crate) fn fall_silent() {
+pub(crate) fn mute_logging() {
     // Whoever is writing a line has the lock until it is written, so none comes later.
-    let _between_lines = io::stderr().lock();
-    SILENT.store(true, Ordering::SeqCst);
+    let _stderr = io::stderr().lock();
+    MUTED.store(true, Ordering::SeqCst);
 }
 
 /// openraft tells every vote and every failed attempt in its own words; what an operator needs to know of it is
@@ -97,8 +97,10 @@ pub(crate) fn fall_silent() {
 /// filter gets what they ask for. rustls warns of whatever clients send that is odd, at each connection.
 fn with_quiet_libraries(filter: &str) -> String {
     let mut quiet = String::new();
-    if !filter.contains(RAFT) {
-        quiet.push_str(&format!("{RAFT}=error,{RAFT}::raft=off,"));
+    if !filter.contains(OPENRAFT_TARGET) {
+        quiet.push_str(&format!(
+            "{OPENRAFT_TARGET}=error,{OPENRAFT_TARGET}::raft=off,"
+        ));
     }
     if !filter.contains("rustls") {
         quiet.push_str("rustls=off,");
@@ -107,29 +109,29 @@ fn with_quiet_libraries(filter: &str) -> String {
 }
 
 /// Standard error, with a tag before each line.
-struct Tagged {
+struct TaggedStderr {
     tag: Option<String>,
 }
 
 /// One line on its way; written with one call, so that the lines of several processes do not mix.
-struct Line {
+struct LineBuffer {
     bytes: Vec<u8>,
 }
 
-impl<'a> MakeWriter<'a> for Tagged {
-    type Writer = Line;
+impl<'a> MakeWriter<'a> for TaggedStderr {
+    type Writer = LineBuffer;
 
-    fn make_writer(&'a self) -> Line {
+    fn make_writer(&'a self) -> LineBuffer {
         let mut bytes = Vec::with_capacity(256);
         if let Some(tag) = &self.tag {
             bytes.extend_from_slice(tag.as_bytes());
             bytes.extend_from_slice(b" | ");
         }
-        Line { bytes }
+        LineBuffer { bytes }
     }
 }
 
-impl Write for Line {
+impl Write for LineBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes.extend_from_slice(bytes);
         Ok(bytes.len())
@@ -140,10 +142,10 @@ impl Write for Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for LineBuffer {
     fn drop(&mut self) {
         let mut stderr = io::stderr().lock();
-        if SILENT.load(Ordering::SeqCst) {
+        if MUTED.load(Ordering::SeqCst) {
             return;
         }
         // Nowhere to complain if standard error is gone.
@@ -157,11 +159,14 @@ mod tests {
 
     /// With hundreds of lines at ERROR a healthy node looks like a broken one.
     #[test]
-    fn a_read_that_nobody_waits_for_any_more_is_no_error() {
-        let filter = EnvFilter::try_new(with_quiet_libraries("info")).expect("it is a filter");
-        let heard = filter.to_string();
-        assert!(heard.contains(&format!("{RAFT}::raft=off")), "{heard}");
-        assert!(heard.contains("openraft=error"), "{heard}");
+    fn openraft_errors_about_abandoned_requests_are_filtered() {
+        let filter = EnvFilter::try_new(with_quiet_libraries("info")).expect("a valid filter");
+        let directives = filter.to_string();
+        assert!(
+            directives.contains(&format!("{OPENRAFT_TARGET}::raft=off")),
+            "{directives}"
+        );
+        assert!(directives.contains("openraft=error"), "{directives}");
         assert_eq!(
             with_quiet_libraries("openraft=debug"),
             "rustls=off,openraft=debug"

@@ -17,8 +17,8 @@ use crate::{
 };
 
 /// `trellis token …`
-pub(crate) fn run(what: TokenCommand) -> Result<(), Failure> {
-    match what {
+pub(crate) fn run(command: TokenCommand) -> Result<(), Failure> {
+    match command {
         TokenCommand::Create {
             name,
             rights,
@@ -55,7 +55,7 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
         &new.rights,
         new.days,
     )
-    .map_err(|why| Failure::new(Exit::Usage, why))?;
+    .map_err(|reason| Failure::new(Exit::Usage, reason))?;
     if token.access_key_id.is_some() {
         eprintln!(
             "all nodes must run a release with SQS support: earlier ones refuse an access file that has an access key"
@@ -68,7 +68,7 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
     }
     if file == Path::new("-") {
         AccessFile::check(&token.entry)
-            .map_err(|why| Failure::new(Exit::Usage, format!("the token's entry{why}")))?;
+            .map_err(|reason| Failure::new(Exit::Usage, format!("the token's entry{reason}")))?;
         fields["entry"] = token.entry.as_str().into();
         print(&match as_json {
             true => format!("{fields}\n"),
@@ -91,26 +91,27 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
 
 /// Adds to the file what stands behind all that is there: comments, owner and mode stay as they are.
 fn append(path: &Path, entry: &str) -> Result<(), Failure> {
-    let shown = path.display();
-    let failed = |error| Failure::new(Exit::System, format!("cannot write {shown}: {error}"));
+    let file_name = path.display();
+    let to_failure =
+        |error| Failure::new(Exit::System, format!("cannot write {file_name}: {error}"));
     let opened = OpenOptions::new()
         .read(true)
         .append(true)
         .create(true)
         .open(path);
-    let mut file = opened.map_err(failed)?;
+    let mut file = opened.map_err(to_failure)?;
     // `token revoke` rewrites the file under the same lock.
-    file.lock().map_err(failed)?;
-    let mut before = String::new();
-    file.read_to_string(&mut before).map_err(failed)?;
-    let gap = match before.as_str() {
+    file.lock().map_err(to_failure)?;
+    let mut existing = String::new();
+    file.read_to_string(&mut existing).map_err(to_failure)?;
+    let separator = match existing.as_str() {
         "" => "",
         text if text.ends_with('\n') => "\n",
         _ => "\n\n",
     };
-    AccessFile::check(&format!("{before}{gap}{entry}"))
-        .map_err(|why| Failure::new(Exit::Usage, format!("{shown}{why}")))?;
-    file.write_all(format!("{gap}{entry}").as_bytes())
+    AccessFile::check(&format!("{existing}{separator}{entry}"))
+        .map_err(|reason| Failure::new(Exit::Usage, format!("{file_name}{reason}")))?;
+    file.write_all(format!("{separator}{entry}").as_bytes())
         .and_then(|()| file.sync_all())
-        .map_err(failed)
+        .map_err(to_failure)
 }

@@ -11,13 +11,13 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 /// As `2026-12-22T21:37:09Z`.
-pub(crate) fn shown(ms: u64) -> String {
+pub(crate) fn format_time(ms: u64) -> String {
     let time = Timestamp::from_second((ms / 1000) as i64).unwrap_or(Timestamp::MAX);
     format!("{time:.0}")
 }
 
 /// How long ago that was: `3 h`.
-pub(crate) fn age(ms: u64) -> String {
+pub(crate) fn format_age(ms: u64) -> String {
     let seconds = now_ms().saturating_sub(ms) / 1000;
     match seconds {
         0..120 => format!("{seconds} s"),
@@ -32,8 +32,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leap_years_and_ends_of_months_are_right() {
-        for (seconds, wanted) in [
+    fn leap_years_and_month_ends_are_formatted_correctly() {
+        for (seconds, expected) in [
             (0, "1970-01-01T00:00:00Z"),
             (951_782_399, "2000-02-28T23:59:59Z"),
             (951_782_400, "2000-02-29T00:00:00Z"),
@@ -41,7 +41,7 @@ mod tests {
             (1_798_675_200, "2026-12-31T00:00:00Z"),
             (4_107_542_400, "2100-03-01T00:00:00Z"),
         ] {
-            assert_eq!(shown(seconds * 1000), wanted);
+            assert_eq!(format_time(seconds * 1000), expected);
         }
     }
 }

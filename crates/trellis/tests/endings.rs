@@ -12,32 +12,32 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-use trellis_testkit::process::{free_base_port, temporary_folder};
+use trellis_testkit::process::{free_base_port, temporary_dir};
 
 const TRELLIS: &str = env!("CARGO_BIN_EXE_trellis");
 
 /// How long anything in here may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the program to its end; its exit code and what it said on standard error.
-fn ends(arguments: &[&str]) -> (i32, String) {
+fn run(arguments: &[&str]) -> (i32, String) {
     let Output { status, stderr, .. } = Command::new(TRELLIS)
         .args(arguments)
         .stdin(Stdio::null())
         .output()
-        .expect("it can be run");
+        .expect("the binary runs");
     (
-        status.code().expect("not by a signal"),
+        status.code().expect("an exit code"),
         String::from_utf8_lossy(&stderr).into_owned(),
     )
 }
 
 /// `trellis serve` in `folder`, with `port` and the two above it.
-fn serving(folder: &Path, port: u16) -> Command {
+fn serve_command(dir: &Path, port: u16) -> Command {
     let mut command = Command::new(TRELLIS);
     command
         .args(["serve", "-l", "127.0.0.1", "-p", &port.to_string(), "-b"])
-        .arg(folder)
+        .arg(dir)
         .args(["--peer-listen", &format!("127.0.0.1:{}", port + 1)])
         .args(["--admin-listen", &format!("127.0.0.1:{}", port + 2)])
         .stdin(Stdio::null());
@@ -45,76 +45,78 @@ fn serving(folder: &Path, port: u16) -> Command {
 }
 
 /// A node that does not start: its exit code and what it said.
-fn refuses(folder: &Path) -> (i32, String) {
+fn serve_until_exit(dir: &Path) -> (i32, String) {
     let port = free_base_port().expect("a port");
-    let Output { status, stderr, .. } = serving(folder, port).output().expect("it can be run");
+    let Output { status, stderr, .. } = serve_command(dir, port).output().expect("the binary runs");
     (
-        status.code().expect("not by a signal"),
+        status.code().expect("an exit code"),
         String::from_utf8_lossy(&stderr).into_owned(),
     )
 }
 
 /// One node, or a local cluster, on ports of its own.
-struct Running {
+struct Process {
     child: Child,
     port: u16,
 }
 
-impl Running {
-    fn serve(folder: &Path) -> Self {
+impl Process {
+    fn serve(dir: &Path) -> Self {
         let port = free_base_port().expect("a port");
-        let child = serving(folder, port)
+        let child = serve_command(dir, port)
             .stderr(Stdio::null())
             .spawn()
-            .expect("it can be run");
+            .expect("the binary runs");
         Self { child, port }
     }
 
     /// What the command says of this node on standard output, and its exit code.
-    fn asked(&self, command: &[&str]) -> (i32, String) {
+    fn run_admin(&self, command: &[&str]) -> (i32, String) {
         let output = Command::new(TRELLIS)
             .args(command)
             .args(["--addr", &format!("127.0.0.1:{}", self.port + 2)])
             .output()
-            .expect("it can be run");
+            .expect("the binary runs");
         (
-            output.status.code().expect("not by a signal"),
+            output.status.code().expect("an exit code"),
             String::from_utf8_lossy(&output.stdout).into_owned(),
         )
     }
 
-    fn local(folder: &Path, port: u16) -> Self {
+    fn local(dir: &Path, port: u16) -> Self {
         let child = Command::new(TRELLIS)
             .args(["local", "--base-port", &port.to_string(), "--data-dir"])
-            .arg(folder)
+            .arg(dir)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .expect("it can be run");
+            .expect("the binary runs");
         Self { child, port }
     }
 
     /// A client of the node at this distance from the base port, as soon as it is let in.
-    fn client(&self, distance: u16) -> TcpStream {
-        let client = within("the door is open", || {
-            TcpStream::connect(("127.0.0.1", self.port + distance)).ok()
+    fn client(&self, offset: u16) -> TcpStream {
+        let client = wait_until("the door is open", || {
+            TcpStream::connect(("127.0.0.1", self.port + offset)).ok()
         });
-        client.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        client.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         client
     }
 
-    fn told(&self, signal: Signal) {
+    fn send_signal(&self, signal: Signal) {
         let pid = Pid::from_child(&self.child);
-        kill_process(pid, signal).expect("it lives");
+        kill_process(pid, signal).expect("the process is running");
     }
 
-    fn ends(&mut self) -> ExitStatus {
-        within("it ends", || self.child.try_wait().expect("it is ours"))
+    fn wait(&mut self) -> ExitStatus {
+        wait_until("it ends", || {
+            self.child.try_wait().expect("the child's status")
+        })
     }
 }
 
-impl Drop for Running {
+impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -122,201 +124,211 @@ impl Drop for Running {
 }
 
 /// Waits for something, with a bound.
-fn within<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
+fn wait_until<T>(condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = look() {
-            return found;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(Instant::now() < until, "waited {PATIENCE:?} until {what}");
+        assert!(
+            Instant::now() < deadline,
+            "waited {TIMEOUT:?} until {condition}"
+        );
         thread::sleep(Duration::from_millis(20));
     }
 }
 
-fn says(client: &mut TcpStream, text: &str) {
-    client.write_all(text.as_bytes()).expect("the door reads");
+fn send(client: &mut TcpStream, text: &str) {
+    client
+        .write_all(text.as_bytes())
+        .expect("the write succeeds");
 }
 
-fn hears(client: &mut TcpStream, text: &str) {
-    let mut heard = vec![0; text.len()];
-    client.read_exact(&mut heard).expect("the door answers");
-    assert_eq!(String::from_utf8_lossy(&heard), text);
+fn expect_reply(client: &mut TcpStream, text: &str) {
+    let mut received = vec![0; text.len()];
+    client.read_exact(&mut received).expect("a reply");
+    assert_eq!(String::from_utf8_lossy(&received), text);
 }
 
 /// What the pid file says, once the process it names lives.
-fn pid_in(folder: &Path) -> Option<Pid> {
-    let text = fs::read_to_string(folder.join("pid")).ok()?;
+fn running_pid(dir: &Path) -> Option<Pid> {
+    let text = fs::read_to_string(dir.join("pid")).ok()?;
     let pid = Pid::from_raw(text.trim().parse().ok()?)?;
     test_kill_process(pid).is_ok().then_some(pid)
 }
 
 #[test]
-fn a_mistake_in_the_configuration_ends_with_78_and_one_sentence() {
-    let (code, said) = ends(&["config", "check", "--set", "reads=fast", "--name", "a"]);
+fn a_configuration_error_exits_with_78_and_one_line() {
+    let (code, output) = run(&["config", "check", "--set", "reads=fast", "--name", "a"]);
     assert_eq!(code, 78);
     assert_eq!(
-        said,
+        output,
         "trellis: configuration: reads is \"fast\" (--set); expected linearizable or local\n"
     );
-    let (code, said) = ends(&["serve", "--set", "colour=red"]);
+    let (code, output) = run(&["serve", "--set", "colour=red"]);
     assert_eq!(code, 78);
     assert!(
-        said.starts_with("trellis: configuration: \"colour\" is not a setting (--set); "),
-        "{said}"
+        output.starts_with("trellis: configuration: \"colour\" is not a setting (--set); "),
+        "{output}"
     );
-    let (code, said) = ends(&["config", "check", "--set", "port"]);
+    let (code, output) = run(&["config", "check", "--set", "port"]);
     assert_eq!(code, 78);
     assert_eq!(
-        said,
+        output,
         "trellis: configuration: --set is \"port\"; expected KEY=VALUE, where KEY is a setting\n"
     );
-    let (code, said) = ends(&["member", "remove", ""]);
+    let (code, output) = run(&["member", "remove", ""]);
     assert_eq!(code, 64);
     assert!(
-        said.contains("invalid MEMBER \"\"; expected a name"),
-        "{said}"
+        output.contains("invalid MEMBER \"\"; expected a name"),
+        "{output}"
     );
-    let (code, said) = ends(&["serve", "--config", "/nowhere/trellis.toml"]);
+    let (code, output) = run(&["serve", "--config", "/nowhere/trellis.toml"]);
     assert_eq!(code, 78);
-    assert_eq!(said.lines().count(), 1, "{said}");
+    assert_eq!(output.lines().count(), 1, "{output}");
 }
 
 #[test]
-fn what_is_shown_can_be_used_as_a_file() {
-    let folder = temporary_folder().expect("a folder");
-    let file = folder.path().join("trellis.toml");
-    let shown = Command::new(TRELLIS)
+fn config_show_prints_a_valid_config_file() {
+    let dir = temporary_dir().expect("a directory");
+    let file = dir.path().join("trellis.toml");
+    let printed = Command::new(TRELLIS)
         .args(["config", "show", "--name", "a", "--set", "heartbeat_ms=50"])
         .output()
-        .expect("it can be run");
-    fs::write(&file, &shown.stdout).expect("it can be written");
-    let (code, said) = ends(&["config", "check", "--config", &file.display().to_string()]);
-    assert_eq!((code, said.as_str()), (0, ""));
-    assert!(String::from_utf8_lossy(&shown.stdout).contains("heartbeat_ms = 50"));
+        .expect("the binary runs");
+    fs::write(&file, &printed.stdout).expect("it can be written");
+    let (code, output) = run(&["config", "check", "--config", &file.display().to_string()]);
+    assert_eq!((code, output.as_str()), (0, ""));
+    assert!(String::from_utf8_lossy(&printed.stdout).contains("heartbeat_ms = 50"));
 }
 
 #[test]
-fn a_command_line_that_makes_no_sense_ends_with_64_and_a_silent_admin_port_with_69() {
-    assert_eq!(ends(&["serve", "--colour"]).0, 64);
+fn a_usage_error_exits_with_64_and_an_unreachable_admin_port_with_69() {
+    assert_eq!(run(&["serve", "--colour"]).0, 64);
     let port = free_base_port().expect("a port");
-    let (code, said) = ends(&["status", "--addr", &format!("127.0.0.1:{port}")]);
+    let (code, output) = run(&["status", "--addr", &format!("127.0.0.1:{port}")]);
     assert_eq!(code, 69);
-    assert!(said.contains("--addr"), "it says what to do: {said}");
+    assert!(
+        output.contains("--addr"),
+        "the message names the flag: {output}"
+    );
 }
 
 #[test]
-fn a_folder_in_use_ends_with_73_an_address_in_use_with_71_and_a_newer_format_with_76() {
-    let folder = temporary_folder().expect("a folder");
-    let mut first = Running::serve(folder.path());
+fn a_locked_dir_exits_with_73_a_used_address_with_71_and_a_newer_format_with_76() {
+    let dir = temporary_dir().expect("a directory");
+    let mut first = Process::serve(dir.path());
     let mut client = first.client(0);
-    says(&mut client, "list-tube-used\r\n");
-    hears(&mut client, "USING default\r\n");
+    send(&mut client, "list-tube-used\r\n");
+    expect_reply(&mut client, "USING default\r\n");
 
     let other = free_base_port().expect("a port");
-    let on = |port: u16| format!("127.0.0.1:{port}");
-    let (code, said) = ends(&[
+    let address = |port: u16| format!("127.0.0.1:{port}");
+    let (code, output) = run(&[
         "serve",
         "-l",
-        &on(other),
+        &address(other),
         "--peer-listen",
-        &on(other + 1),
+        &address(other + 1),
         "--admin-listen",
-        &on(other + 2),
+        &address(other + 2),
         "-b",
-        &folder.path().display().to_string(),
+        &dir.path().display().to_string(),
     ]);
-    assert_eq!(code, 73, "{said}");
+    assert_eq!(code, 73, "{output}");
     assert!(
-        said.contains(&format!("by process {}", first.child.id())),
-        "{said}"
+        output.contains(&format!("by process {}", first.child.id())),
+        "{output}"
     );
 
     // Whichever it is, it is told in the same words, and nothing was begun.
-    let begun = folder.path().join("begun");
-    for (at, key) in [(0, "listen"), (1, "peer_listen"), (2, "admin_listen")] {
+    let new_dir = dir.path().join("begun");
+    for (index, key) in [(0, "listen"), (1, "peer_listen"), (2, "admin_listen")] {
         let mut ports = [other, other + 1, other + 2];
-        ports[at] = first.port + at as u16;
-        let (code, said) = ends(&[
+        ports[index] = first.port + index as u16;
+        let (code, output) = run(&[
             "serve",
             "-l",
-            &on(ports[0]),
+            &address(ports[0]),
             "--peer-listen",
-            &on(ports[1]),
+            &address(ports[1]),
             "--admin-listen",
-            &on(ports[2]),
+            &address(ports[2]),
             "-b",
-            &begun.display().to_string(),
+            &new_dir.display().to_string(),
         ]);
-        assert_eq!(code, 71, "{said}");
-        let last = said.lines().last().unwrap_or_default();
+        assert_eq!(code, 71, "{output}");
+        let last = output.lines().last().unwrap_or_default();
         assert_eq!(
             last,
             format!(
                 "trellis: cannot listen on {}: another process is using the address ({key})",
-                on(ports[at])
+                address(ports[index])
             )
         );
-        assert!(!begun.exists(), "{key}");
+        assert!(!new_dir.exists(), "{key}");
     }
 
-    first.told(Signal::TERM);
-    assert_eq!(first.ends().code(), Some(0));
-    fs::write(folder.path().join("FORMAT"), "trellis 4000\n").expect("it can be written");
-    let (code, said) = ends(&[
+    first.send_signal(Signal::TERM);
+    assert_eq!(first.wait().code(), Some(0));
+    fs::write(dir.path().join("FORMAT"), "trellis 4000\n").expect("it can be written");
+    let (code, output) = run(&[
         "serve",
         "-l",
-        &on(other),
+        &address(other),
         "--peer-listen",
-        &on(other + 1),
+        &address(other + 1),
         "--admin-listen",
-        &on(other + 2),
+        &address(other + 2),
         "-b",
-        &folder.path().display().to_string(),
+        &dir.path().display().to_string(),
     ]);
-    assert_eq!(code, 76, "{said}");
+    assert_eq!(code, 76, "{output}");
 }
 
 #[test]
-fn a_folder_of_somebody_else_is_left_alone() {
-    let folder = temporary_folder().expect("a folder");
-    let mut node = Running::serve(&folder.path().join("node-0"));
+fn serve_refuses_a_dir_with_unrelated_files() {
+    let dir = temporary_dir().expect("a directory");
+    let mut node = Process::serve(&dir.path().join("node-0"));
     drop(node.client(0));
-    let (code, said) = refuses(folder.path());
-    assert_eq!(code, 76, "{said}");
-    assert!(said.contains("node-0"), "{said}");
-    let left: Vec<_> = fs::read_dir(folder.path()).expect("a folder").collect();
-    assert_eq!(left.len(), 1, "nothing was written: {left:?}");
-    node.told(Signal::TERM);
-    node.ends();
+    let (code, output) = serve_until_exit(dir.path());
+    assert_eq!(code, 76, "{output}");
+    assert!(output.contains("node-0"), "{output}");
+    let entries: Vec<_> = fs::read_dir(dir.path()).expect("a directory").collect();
+    assert_eq!(entries.len(), 1, "nothing was written: {entries:?}");
+    node.send_signal(Signal::TERM);
+    node.wait();
 }
 
 /// A rebuilt node that knows nobody would be an empty cluster where its jobs were expected.
 #[test]
-fn a_rebuilt_node_that_knows_nobody_does_not_start_however_far_the_rebuilding_came() {
-    let folder = temporary_folder().expect("a folder");
-    let here = |name: &str| folder.path().join(name);
-    let mut node = Running::serve(folder.path());
+fn a_rebuilt_node_without_peers_refuses_to_start_at_every_rebuild_step() {
+    let dir = temporary_dir().expect("a directory");
+    let path_of = |name: &str| dir.path().join(name);
+    let mut node = Process::serve(dir.path());
     let mut client = node.client(0);
-    says(&mut client, "put 0 0 60 1\r\na\r\n");
-    hears(&mut client, "INSERTED 1\r\n");
-    within("the members are noted", || {
-        here("members").exists().then_some(())
+    send(&mut client, "put 0 0 60 1\r\na\r\n");
+    expect_reply(&mut client, "INSERTED 1\r\n");
+    wait_until("the members are noted", || {
+        path_of("members").exists().then_some(())
     });
-    node.told(Signal::TERM);
-    node.ends();
+    node.send_signal(Signal::TERM);
+    node.wait();
 
-    let at = folder.path().display().to_string();
-    let (code, said) = ends(&["rebuild", "--data-dir", &at]);
-    assert_eq!(code, 1, "{said}");
+    let data_dir = dir.path().display().to_string();
+    let (code, output) = run(&["rebuild", "--data-dir", &data_dir]);
+    assert_eq!(code, 1, "{output}");
     assert!(
-        said.contains("only voter") && said.contains("--force"),
-        "{said}"
+        output.contains("only voter") && output.contains("--force"),
+        "{output}"
     );
-    assert!(here("log").exists(), "nothing was moved");
-    let (code, said) = ends(&["rebuild", "--force", "--data-dir", &at]);
-    assert_eq!(code, 0, "{said}");
+    assert!(path_of("log").exists(), "nothing was moved");
+    let (code, output) = run(&["rebuild", "--force", "--data-dir", &data_dir]);
+    assert_eq!(code, 0, "{output}");
 
-    let evidence = fs::read_dir(here("evidence")).expect("it is there").next();
+    let evidence = fs::read_dir(path_of("evidence"))
+        .expect("the directory exists")
+        .next();
     let evidence = evidence.expect("one").expect("readable").path();
     // As if the process had ended at each step of it: the note goes last.
     for step in [
@@ -329,254 +341,260 @@ fn a_rebuilt_node_that_knows_nobody_does_not_start_however_far_the_rebuilding_ca
         "quarantine",
     ] {
         if !step.is_empty() {
-            let _ = fs::rename(here(step), evidence.join(step));
+            let _ = fs::rename(path_of(step), evidence.join(step));
         } else {
-            for name in fs::read_dir(&evidence).expect("a folder") {
+            for name in fs::read_dir(&evidence).expect("a directory") {
                 let name = name.expect("readable").file_name();
-                fs::rename(evidence.join(&name), folder.path().join(&name)).expect("it moves");
+                fs::rename(evidence.join(&name), dir.path().join(&name))
+                    .expect("the rename succeeds");
             }
         }
-        let (code, said) = refuses(folder.path());
-        assert_eq!(code, 78, "after {step:?}: {said}");
+        let (code, output) = serve_until_exit(dir.path());
+        assert_eq!(code, 78, "after {step:?}: {output}");
         assert!(
-            said.contains("list no other node"),
-            "after {step:?}: {said}"
+            output.contains("list no other node"),
+            "after {step:?}: {output}"
         );
     }
     // A start that came as far as a new log is no way around it.
-    fs::create_dir(here("log")).expect("a folder");
+    fs::create_dir(path_of("log")).expect("a directory");
     fs::write(
-        here("FORMAT"),
-        fs::read(evidence.join("FORMAT")).expect("it is kept"),
+        path_of("FORMAT"),
+        fs::read(evidence.join("FORMAT")).expect("the file exists"),
     )
     .expect("a file");
     for _ in 0..2 {
-        let (code, said) = refuses(folder.path());
-        assert_eq!(code, 78, "{said}");
+        let (code, output) = serve_until_exit(dir.path());
+        assert_eq!(code, 78, "{output}");
     }
 
     // Everything put back, it is what it was.
-    fs::remove_dir_all(here("log")).expect("it goes");
+    fs::remove_dir_all(path_of("log")).expect("the removal succeeds");
     for name in ["FORMAT", "log", "state", "snapshots", "members"] {
-        let _ = fs::remove_dir_all(here(name));
-        fs::rename(evidence.join(name), here(name)).expect("it moves");
+        let _ = fs::remove_dir_all(path_of(name));
+        fs::rename(evidence.join(name), path_of(name)).expect("the rename succeeds");
     }
-    let node = Running::serve(folder.path());
+    let node = Process::serve(dir.path());
     let mut client = node.client(0);
-    says(&mut client, "reserve\r\n");
-    hears(&mut client, "RESERVED 1 1\r\na\r\n");
+    send(&mut client, "reserve\r\n");
+    expect_reply(&mut client, "RESERVED 1 1\r\na\r\n");
 }
 
 #[test]
-fn people_are_told_the_verdict_first() {
-    let folder = temporary_folder().expect("a folder");
-    let node = Running::serve(folder.path());
+fn admin_commands_print_their_result_first() {
+    let dir = temporary_dir().expect("a directory");
+    let node = Process::serve(dir.path());
     drop(node.client(0));
-    let (code, said) = node.asked(&["status"]);
+    let (code, output) = node.run_admin(&["status"]);
     assert_eq!(code, 0);
     assert!(
-        said.starts_with("ready; 1 of 1 voters reachable\n"),
-        "{said}"
+        output.starts_with("ready; 1 of 1 voters reachable\n"),
+        "{output}"
     );
     assert!(
-        said.contains(concat!(" ", env!("CARGO_PKG_VERSION"), " ")),
-        "{said}"
+        output.contains(concat!(" ", env!("CARGO_PKG_VERSION"), " ")),
+        "{output}"
     );
-    let (code, said) = node.asked(&["health"]);
+    let (code, output) = node.run_admin(&["health"]);
     assert_eq!(code, 0);
-    assert!(said.starts_with("ready\n  ok  runtime"), "{said}");
-    let (code, said) = node.asked(&["snapshot"]);
+    assert!(output.starts_with("ready\n  ok  runtime"), "{output}");
+    let (code, output) = node.run_admin(&["snapshot"]);
     assert_eq!(code, 0);
-    assert!(said.starts_with("wrote a snapshot"), "{said}");
-    node.told(Signal::USR1);
-    within("status says that puts are refused", || {
-        let (_, said) = node.asked(&["status"]);
-        said.contains("puts_refused_here: true").then_some(())
+    assert!(output.starts_with("wrote a snapshot"), "{output}");
+    node.send_signal(Signal::USR1);
+    wait_until("status says that puts are refused", || {
+        let (_, output) = node.run_admin(&["status"]);
+        output.contains("puts_refused_here: true").then_some(())
     });
 }
 
 /// Told to stop, a node lets its clients go and is gone soon; what it acknowledged is there when
 /// it comes back.
 #[test]
-fn a_node_that_is_told_to_stop_lets_its_clients_go_and_loses_nothing() {
-    let folder = temporary_folder().expect("a folder");
-    let mut node = Running::serve(folder.path());
+fn sigterm_closes_connections_and_loses_no_jobs() {
+    let dir = temporary_dir().expect("a directory");
+    let mut node = Process::serve(dir.path());
     let mut producer = node.client(0);
-    says(&mut producer, "use mail\r\nput 0 0 60 5\r\nhello\r\n");
-    hears(&mut producer, "USING mail\r\nINSERTED 1\r\n");
+    send(&mut producer, "use mail\r\nput 0 0 60 5\r\nhello\r\n");
+    expect_reply(&mut producer, "USING mail\r\nINSERTED 1\r\n");
     let mut worker = node.client(0);
-    says(&mut worker, "watch other\r\nignore default\r\nreserve\r\n");
-    hears(&mut worker, "WATCHING 2\r\nWATCHING 1\r\n");
+    send(&mut worker, "watch other\r\nignore default\r\nreserve\r\n");
+    expect_reply(&mut worker, "WATCHING 2\r\nWATCHING 1\r\n");
 
-    let begin = Instant::now();
-    node.told(Signal::TERM);
-    assert_eq!(node.ends().code(), Some(0));
+    let started_at = Instant::now();
+    node.send_signal(Signal::TERM);
+    assert_eq!(node.wait().code(), Some(0));
     assert!(
-        begin.elapsed() < Duration::from_secs(15),
+        started_at.elapsed() < Duration::from_secs(15),
         "took {:?}",
-        begin.elapsed()
+        started_at.elapsed()
     );
     let mut rest = Vec::new();
-    worker.read_to_end(&mut rest).expect("an orderly end");
-    assert_eq!(String::from_utf8_lossy(&rest), "", "its wait simply ends");
-    assert!(!folder.path().join("pid").exists());
+    worker.read_to_end(&mut rest).expect("a clean close");
+    assert_eq!(
+        String::from_utf8_lossy(&rest),
+        "",
+        "the blocked reserve gets no reply"
+    );
+    assert!(!dir.path().join("pid").exists());
 
-    let node = Running::serve(folder.path());
+    let node = Process::serve(dir.path());
     let mut worker = node.client(0);
-    says(&mut worker, "watch mail\r\nreserve\r\n");
-    hears(&mut worker, "WATCHING 2\r\nRESERVED 1 5\r\nhello\r\n");
+    send(&mut worker, "watch mail\r\nreserve\r\n");
+    expect_reply(&mut worker, "WATCHING 2\r\nRESERVED 1 5\r\nhello\r\n");
 }
 
 #[test]
-fn a_closed_terminal_stops_a_node_in_good_order_and_stray_signals_do_not() {
-    let folder = temporary_folder().expect("a folder");
-    let mut node = Running::serve(folder.path());
+fn sighup_stops_a_node_gracefully_and_sigusr2_and_sigalrm_are_ignored() {
+    let dir = temporary_dir().expect("a directory");
+    let mut node = Process::serve(dir.path());
     let mut client = node.client(0);
-    node.told(Signal::USR2);
-    node.told(Signal::ALARM);
-    says(&mut client, "put 0 0 60 1\r\na\r\n");
-    hears(&mut client, "INSERTED 1\r\n");
-    node.told(Signal::HUP);
-    assert_eq!(node.ends().code(), Some(0));
+    node.send_signal(Signal::USR2);
+    node.send_signal(Signal::ALARM);
+    send(&mut client, "put 0 0 60 1\r\na\r\n");
+    expect_reply(&mut client, "INSERTED 1\r\n");
+    node.send_signal(Signal::HUP);
+    assert_eq!(node.wait().code(), Some(0));
 }
 
 #[test]
-fn a_local_cluster_whose_ports_are_taken_can_have_others_the_next_time() {
-    let folder = temporary_folder().expect("a folder");
-    let folder = folder.path().join("cluster");
+fn a_local_cluster_writes_nothing_if_a_port_is_taken() {
+    let dir = temporary_dir().expect("a directory");
+    let dir = dir.path().join("cluster");
     let port = free_base_port().expect("a port");
-    let taken = std::net::TcpListener::bind(("127.0.0.1", port + 11)).expect("it is free");
-    let (code, said) = ends(&[
+    let taken = std::net::TcpListener::bind(("127.0.0.1", port + 11)).expect("the port is free");
+    let (code, output) = run(&[
         "local",
         "--data-dir",
-        &folder.display().to_string(),
+        &dir.display().to_string(),
         "--base-port",
         &port.to_string(),
     ]);
-    assert_eq!(code, 71, "{said}");
-    assert!(said.contains(&format!("127.0.0.1:{}", port + 11)), "{said}");
-    assert!(!folder.exists(), "nothing was begun");
+    assert_eq!(code, 71, "{output}");
+    assert!(
+        output.contains(&format!("127.0.0.1:{}", port + 11)),
+        "{output}"
+    );
+    assert!(!dir.exists(), "no directory was created");
     drop(taken);
 }
 
 /// Edge 130.
 #[test]
-fn told_by_sigusr1_a_node_refuses_puts_and_does_everything_else() {
-    let folder = temporary_folder().expect("a folder");
-    let node = Running::serve(folder.path());
+fn after_sigusr1_a_node_refuses_puts_but_serves_reserves() {
+    let dir = temporary_dir().expect("a directory");
+    let node = Process::serve(dir.path());
     let mut client = node.client(0);
-    says(&mut client, "put 0 0 60 1\r\na\r\n");
-    hears(&mut client, "INSERTED 1\r\n");
-    node.told(Signal::USR1);
-    puts_are_refused(&mut client);
-    says(&mut client, "reserve\r\n");
-    hears(&mut client, "RESERVED 1 1\r\na\r\n");
+    send(&mut client, "put 0 0 60 1\r\na\r\n");
+    expect_reply(&mut client, "INSERTED 1\r\n");
+    node.send_signal(Signal::USR1);
+    wait_until_puts_are_refused(&mut client);
+    send(&mut client, "reserve\r\n");
+    expect_reply(&mut client, "RESERVED 1 1\r\na\r\n");
 }
 
-fn puts_are_refused(client: &mut TcpStream) {
-    within("puts are refused", || {
-        says(client, "put 0 0 60 1\r\nb\r\n");
-        let mut word = [0; 10];
-        client.read_exact(&mut word).expect("an answer");
-        if &word == b"DRAINING\r\n" {
+fn wait_until_puts_are_refused(client: &mut TcpStream) {
+    wait_until("puts are refused", || {
+        send(client, "put 0 0 60 1\r\nb\r\n");
+        let mut reply = [0; 10];
+        client.read_exact(&mut reply).expect("a reply");
+        if &reply == b"DRAINING\r\n" {
             return Some(());
         }
         let mut rest = [0; 1];
         while rest != *b"\n" {
-            client
-                .read_exact(&mut rest)
-                .expect("the rest of the answer");
+            client.read_exact(&mut rest).expect("the rest of the reply");
         }
         None
     });
 }
 
 #[test]
-fn a_local_cluster_leaves_a_folder_of_somebody_else_alone() {
-    let folder = temporary_folder().expect("a folder");
-    fs::write(folder.path().join("passwd"), "theirs").expect("a file");
+fn a_local_cluster_refuses_a_dir_with_unrelated_files() {
+    let dir = temporary_dir().expect("a directory");
+    fs::write(dir.path().join("passwd"), "theirs").expect("a file");
     let port = free_base_port().expect("a port").to_string();
-    let path = folder.path().display().to_string();
-    let (code, said) = ends(&["local", "--data-dir", &path, "--base-port", &port]);
-    assert_eq!((code, said.lines().count()), (76, 1), "{said}");
+    let path = dir.path().display().to_string();
+    let (code, output) = run(&["local", "--data-dir", &path, "--base-port", &port]);
+    assert_eq!((code, output.lines().count()), (76, 1), "{output}");
     assert!(
-        said.contains("passwd") && said.contains("--data-dir"),
-        "{said}"
+        output.contains("passwd") && output.contains("--data-dir"),
+        "{output}"
     );
-    let left = fs::read_dir(folder.path()).expect("it is there");
-    assert_eq!(left.count(), 1, "nothing was added");
+    let entries = fs::read_dir(dir.path()).expect("the directory exists");
+    assert_eq!(entries.count(), 1, "nothing was added");
 }
 
 #[test]
-fn a_local_cluster_restarts_what_dies_and_takes_its_nodes_with_it() {
-    let folder = temporary_folder().expect("a folder");
-    let nodes: [PathBuf; 3] = [0, 1, 2].map(|index| folder.path().join(format!("node-{index}")));
+fn a_local_cluster_restarts_dead_nodes_and_stops_them_when_it_exits() {
+    let dir = temporary_dir().expect("a directory");
+    let nodes: [PathBuf; 3] = [0, 1, 2].map(|index| dir.path().join(format!("node-{index}")));
     // Mount points and home folders come with hidden names; those are in nobody's way.
-    fs::write(folder.path().join(".hidden"), "theirs").expect("a file");
+    fs::write(dir.path().join(".hidden"), "theirs").expect("a file");
     let port = free_base_port().expect("a port");
-    let mut cluster = Running::local(folder.path(), port);
+    let mut cluster = Process::local(dir.path(), port);
     let pids = nodes
         .each_ref()
-        .map(|node| within("each node has a pid", || pid_in(node)));
+        .map(|node| wait_until("each node has a pid", || running_pid(node)));
     let mut client = cluster.client(10);
-    says(&mut client, "put 0 0 60 1\r\na\r\n");
-    hears(&mut client, "INSERTED 1\r\n");
+    send(&mut client, "put 0 0 60 1\r\na\r\n");
+    expect_reply(&mut client, "INSERTED 1\r\n");
 
-    kill_process(pids[2], Signal::KILL).expect("it lives");
-    let again = within("it is started again", || {
-        pid_in(&nodes[2]).filter(|pid| *pid != pids[2])
+    kill_process(pids[2], Signal::KILL).expect("the process is running");
+    let restarted = wait_until("it is started again", || {
+        running_pid(&nodes[2]).filter(|pid| *pid != pids[2])
     });
     let mut client = cluster.client(20);
-    says(&mut client, "reserve\r\n");
-    hears(&mut client, "RESERVED 1 1\r\na\r\n");
+    send(&mut client, "reserve\r\n");
+    expect_reply(&mut client, "RESERVED 1 1\r\na\r\n");
 
-    let (code, said) = ends(&[
+    let (code, output) = run(&[
         "local",
         "--data-dir",
-        &folder.path().display().to_string(),
+        &dir.path().display().to_string(),
         "--base-port",
         "20000",
     ]);
-    assert_eq!(code, 78, "{said}");
-    assert!(said.contains(&format!("created with {port}")), "{said}");
+    assert_eq!(code, 78, "{output}");
+    assert!(output.contains(&format!("created with {port}")), "{output}");
 
-    let (code, said) = ends(&[
+    let (code, output) = run(&[
         "local",
         "--data-dir",
-        &folder.path().display().to_string(),
+        &dir.path().display().to_string(),
         "--base-port",
         &port.to_string(),
     ]);
-    assert_eq!((code, said.lines().count()), (73, 1), "{said}");
-    assert!(said.contains("is already running"), "{said}");
+    assert_eq!((code, output.lines().count()), (73, 1), "{output}");
+    assert!(output.contains("is already running"), "{output}");
 
     // Its nodes are told what it is told.
-    cluster.told(Signal::USR1);
-    for distance in [0, 10, 20] {
-        puts_are_refused(&mut cluster.client(distance));
+    cluster.send_signal(Signal::USR1);
+    for offset in [0, 10, 20] {
+        wait_until_puts_are_refused(&mut cluster.client(offset));
     }
 
     // However it ends, nothing is left behind.
-    cluster.told(Signal::INT);
-    assert_eq!(cluster.ends().code(), Some(0));
-    for pid in [pids[0], pids[1], again] {
+    cluster.send_signal(Signal::INT);
+    assert_eq!(cluster.wait().code(), Some(0));
+    for pid in [pids[0], pids[1], restarted] {
         assert!(
             test_kill_process(pid).is_err(),
             "process {pid:?} is left behind"
         );
     }
 
-    let mut cluster = Running::local(folder.path(), port);
+    let mut cluster = Process::local(dir.path(), port);
     let mut client = cluster.client(0);
-    says(&mut client, "reserve\r\n");
-    hears(&mut client, "RESERVED 1 1\r\na\r\n");
+    send(&mut client, "reserve\r\n");
+    expect_reply(&mut client, "RESERVED 1 1\r\na\r\n");
     let pids = nodes
         .each_ref()
-        .map(|node| within("each node has a pid", || pid_in(node)));
-    cluster.told(Signal::KILL);
-    cluster.ends();
+        .map(|node| wait_until("each node has a pid", || running_pid(node)));
+    cluster.send_signal(Signal::KILL);
+    cluster.wait();
     for pid in pids {
-        within("the nodes end with it", || {
+        wait_until("the nodes end with it", || {
             test_kill_process(pid).is_err().then_some(())
         });
     }
@@ -584,21 +602,18 @@ fn a_local_cluster_restarts_what_dies_and_takes_its_nodes_with_it() {
 
 /// Whoever collects logs as JSON parses each line, the one that matters most included.
 #[test]
-fn the_last_line_of_a_json_log_is_json_too() {
-    let folder = temporary_folder().expect("a folder");
-    let (data, port) = (
-        folder.path().join("data"),
-        free_base_port().expect("a port"),
-    );
-    let json = |mut command: Command| {
+fn the_exit_reason_is_json_if_the_log_is() {
+    let dir = temporary_dir().expect("a directory");
+    let (data, port) = (dir.path().join("data"), free_base_port().expect("a port"));
+    let json_exit_reason = |mut command: Command| {
         let Output { status, stderr, .. } = command
             .args(["--set", "log_format=json"])
             .output()
-            .expect("it can be run");
-        let said = String::from_utf8_lossy(&stderr).into_owned();
-        let lines = said.lines().map(|line| {
+            .expect("the binary runs");
+        let output = String::from_utf8_lossy(&stderr).into_owned();
+        let lines = output.lines().map(|line| {
             let line: serde_json::Value = serde_json::from_str(line)
-                .unwrap_or_else(|error| panic!("{line:?} is no JSON ({error}) in:\n{said}"));
+                .unwrap_or_else(|error| panic!("{line:?} is no JSON ({error}) in:\n{output}"));
             assert!(
                 line["timestamp"].is_string() && line["level"].is_string(),
                 "{line}"
@@ -607,17 +622,17 @@ fn the_last_line_of_a_json_log_is_json_too() {
         });
         let lines: Vec<_> = lines.collect();
         let last = lines.last().expect("a reason");
-        assert_eq!(last["exit_code"], status.code().expect("not by a signal"));
-        last["message"].as_str().expect("a sentence").to_owned()
+        assert_eq!(last["exit_code"], status.code().expect("an exit code"));
+        last["message"].as_str().expect("a message").to_owned()
     };
-    let _taken = std::net::TcpListener::bind(("127.0.0.1", port)).expect("it is free");
-    let why = json(serving(&data, port));
+    let _taken = std::net::TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
+    let message = json_exit_reason(serve_command(&data, port));
     assert!(
-        why.contains("another process is using the address"),
-        "{why}"
+        message.contains("another process is using the address"),
+        "{message}"
     );
-    let mut mistaken = serving(&data, port);
-    mistaken.args(["--set", "reads=never"]);
-    let why = json(mistaken);
-    assert!(why.contains("linearizable or local"), "{why}");
+    let mut misconfigured = serve_command(&data, port);
+    misconfigured.args(["--set", "reads=never"]);
+    let message = json_exit_reason(misconfigured);
+    assert!(message.contains("linearizable or local"), "{message}");
 }

@@ -9,88 +9,95 @@ use std::{
     time::{Duration, Instant},
 };
 
-use trellis_testkit::process::{Cluster, Killed, free_base_port, temporary_folder};
+use trellis_testkit::process::{Cluster, KillOnDrop, free_base_port, temporary_dir};
 
 const TRELLIS: &str = env!("CARGO_BIN_EXE_trellis");
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn asked(admin: SocketAddr, command: &[&str]) -> Output {
-    let mut asking = Command::new(TRELLIS);
-    asking.args(command).args(["--addr", &admin.to_string()]);
-    asking.output().expect("it can be run")
+fn run_admin(admin: SocketAddr, command: &[&str]) -> Output {
+    let mut process = Command::new(TRELLIS);
+    process.args(command).args(["--addr", &admin.to_string()]);
+    process.output().expect("the binary runs")
 }
 
-fn says(output: &Output) -> String {
+fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 fn client(address: SocketAddr, text: &str) -> TcpStream {
-    let mut client = TcpStream::connect(address).expect("it listens");
-    client.set_read_timeout(Some(PATIENCE)).expect("a socket");
-    client.write_all(text.as_bytes()).expect("it reads");
+    let mut client = TcpStream::connect(address).expect("a connection");
+    client.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    client
+        .write_all(text.as_bytes())
+        .expect("the write succeeds");
     client
 }
 
-fn hears(client: &mut TcpStream, text: &str) {
-    let mut heard = vec![0; text.len()];
-    client.read_exact(&mut heard).expect("it answers");
-    assert_eq!(String::from_utf8_lossy(&heard), text);
+fn expect_reply(client: &mut TcpStream, text: &str) {
+    let mut received = vec![0; text.len()];
+    client.read_exact(&mut received).expect("a reply");
+    assert_eq!(String::from_utf8_lossy(&received), text);
 }
 
-fn hears_the_end(client: &mut TcpStream) {
+fn expect_eof(client: &mut TcpStream) {
     let mut rest = Vec::new();
-    client.read_to_end(&mut rest).expect("an orderly end");
-    assert_eq!(String::from_utf8_lossy(&rest), "", "nothing is left to say");
+    client.read_to_end(&mut rest).expect("a clean close");
+    assert_eq!(String::from_utf8_lossy(&rest), "", "no further reply");
 }
 
-fn within(what: &str, mut look: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
-    while !look() {
-        assert!(Instant::now() < until, "waited {PATIENCE:?} until {what}");
+fn wait_until(condition: &str, mut is_met: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !is_met() {
+        assert!(
+            Instant::now() < deadline,
+            "waited {TIMEOUT:?} until {condition}"
+        );
         thread::sleep(Duration::from_millis(50));
     }
 }
 
 #[test]
-fn a_drain_that_has_time_lets_a_worker_finish_its_job() {
+fn drain_with_wait_lets_a_worker_finish_its_job() {
     let cluster = Cluster::start(Path::new(TRELLIS), 3).expect("a cluster");
     let (node, admin) = (cluster.address(1), cluster.admin_address(1));
     let mut worker = client(node, "put 0 0 60 1\r\na\r\nreserve\r\n");
-    hears(&mut worker, "INSERTED 1\r\nRESERVED 1 1\r\na\r\n");
-    let mut waits = client(node, "watch other\r\nignore default\r\nreserve\r\n");
-    hears(&mut waits, "WATCHING 2\r\nWATCHING 1\r\n");
+    expect_reply(&mut worker, "INSERTED 1\r\nRESERVED 1 1\r\na\r\n");
+    let mut waiter = client(node, "watch other\r\nignore default\r\nreserve\r\n");
+    expect_reply(&mut waiter, "WATCHING 2\r\nWATCHING 1\r\n");
 
     let draining = Command::new(TRELLIS)
         .args(["drain", "--wait", "60", "--addr", &admin.to_string()])
         .stdout(Stdio::piped())
         .spawn()
-        .expect("it can be run");
-    hears_the_end(&mut waits);
-    let ready = asked(admin, &["health"]);
-    assert_eq!(ready.status.code(), Some(1), "{}", says(&ready));
+        .expect("the binary runs");
+    expect_eof(&mut waiter);
+    let ready = run_admin(admin, &["health"]);
+    assert_eq!(ready.status.code(), Some(1), "{}", stdout(&ready));
     worker
         .write_all(b"touch 1\r\ndelete 1\r\n")
-        .expect("it reads");
-    hears(&mut worker, "TOUCHED\r\nDELETED\r\n");
-    worker.write_all(b"reserve\r\n").expect("it reads");
-    hears_the_end(&mut worker);
+        .expect("the write succeeds");
+    expect_reply(&mut worker, "TOUCHED\r\nDELETED\r\n");
+    worker
+        .write_all(b"reserve\r\n")
+        .expect("the write succeeds");
+    expect_eof(&mut worker);
 
-    let drained = draining.wait_with_output().expect("it ends");
+    let drained = draining.wait_with_output().expect("the process exits");
     assert!(drained.status.success(), "{drained:?}");
-    assert!(says(&drained).ends_with("drained\n"), "{drained:?}");
+    assert!(stdout(&drained).ends_with("drained\n"), "{drained:?}");
 }
 
 /// As Kubernetes does it: nodes have numbers, and one that was removed finds its old folder when it comes again.
 #[test]
-fn a_cluster_grows_and_shrinks_by_number_and_grows_again_into_the_same_folders() {
+fn a_cluster_scales_up_down_and_up_again_with_the_same_dirs() {
     let cluster = Cluster::start(Path::new(TRELLIS), 1).expect("a cluster of one");
     let admin = cluster.admin_address(0);
-    let (folder, port) = (
-        temporary_folder().expect("a folder"),
+    let (dir, port) = (
+        temporary_dir().expect("a directory"),
         free_base_port().expect("a port"),
     );
-    let starts = |number: u16| {
+    let start_node = |number: u16| {
         let port = port + 10 * number;
         let child = Command::new(TRELLIS)
             .args([
@@ -101,7 +108,7 @@ fn a_cluster_grows_and_shrinks_by_number_and_grows_again_into_the_same_folders()
                 &port.to_string(),
                 "-b",
             ])
-            .arg(folder.path().join(number.to_string()))
+            .arg(dir.path().join(number.to_string()))
             .args(["--peer-listen", &format!("127.0.0.1:{}", port + 1)])
             .args(["--admin-listen", &format!("127.0.0.1:{}", port + 2)])
             .args([
@@ -112,41 +119,47 @@ fn a_cluster_grows_and_shrinks_by_number_and_grows_again_into_the_same_folders()
             .stdin(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
-        Killed(child.expect("it can be run"))
+        KillOnDrop(child.expect("the binary runs"))
     };
     let scale = |to: &str| {
-        let scaled = asked(admin, &["scale", "--to", to]);
+        let scaled = run_admin(admin, &["scale", "--to", to]);
         assert!(scaled.status.success(), "{scaled:?}");
-        says(&scaled)
+        stdout(&scaled)
     };
 
-    let mut nodes = [starts(1), starts(2)];
+    let mut nodes = [start_node(1), start_node(2)];
     assert!(scale("3").ends_with("3 voters, all reachable\n"));
-    let said = scale("1");
+    let output = scale("1");
     assert!(
-        said.starts_with("removed trellis-2\nremoved trellis-1\n"),
-        "{said}"
+        output.starts_with("removed trellis-2\nremoved trellis-1\n"),
+        "{output}"
     );
 
     // Whoever removed them has not stopped them yet: they know, and stay.
     for (number, node) in (1..).zip(&mut nodes) {
         let admin = ([127, 0, 0, 1], port + 10 * number + 2).into();
-        let knows = || says(&asked(admin, &["status"])).contains("stage: stopped");
-        within("it learns that it was removed", knows);
-        assert!(node.0.try_wait().expect("ours").is_none(), "it stays");
+        let is_stopped = || stdout(&run_admin(admin, &["status"])).contains("stage: stopped");
+        wait_until("it learns that it was removed", is_stopped);
+        assert!(
+            node.0.try_wait().expect("ours").is_none(),
+            "the node keeps running"
+        );
     }
     let removed = ([127, 0, 0, 1], port + 12).into();
-    let drained = says(&asked(removed, &["drain", "--wait", "60"]));
+    let drained = stdout(&run_admin(removed, &["drain", "--wait", "60"]));
     assert!(drained.ends_with("drained\n"), "{drained}");
-    assert!(!drained.contains("majority"), "nobody needs it: {drained}");
+    assert!(
+        !drained.contains("majority"),
+        "a removed node waits for no majority: {drained}"
+    );
     drop(nodes);
-    let mut again = [starts(1), starts(2)];
-    for (number, node) in (1..).zip(&mut again) {
-        let has_ended = || node.0.try_wait().expect("ours").is_some();
-        within("it learns that it was removed", has_ended);
-        let ended = node.0.wait().expect("ours");
-        assert_eq!(ended.code(), Some(75), "a supervisor starts it again");
-        *node = starts(number);
+    let mut restarted = [start_node(1), start_node(2)];
+    for (number, node) in (1..).zip(&mut restarted) {
+        let has_exited = || node.0.try_wait().expect("the child's status").is_some();
+        wait_until("it learns that it was removed", has_exited);
+        let status = node.0.wait().expect("the child's status");
+        assert_eq!(status.code(), Some(75), "a supervisor starts it again");
+        *node = start_node(number);
     }
     assert!(scale("3").ends_with("3 voters, all reachable\n"));
 }

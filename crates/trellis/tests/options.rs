@@ -11,14 +11,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use trellis_testkit::process::{Killed, free_base_port, temporary_folder};
+use trellis_testkit::process::{KillOnDrop, free_base_port, temporary_dir};
 
 /// The program. That a test of this package names it also makes `cargo test --workspace` build it
 /// for the tests of other packages.
 const TRELLIS: &str = env!("CARGO_BIN_EXE_trellis");
 
 /// How long anything in here may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs `trellis` with these arguments; it must end by itself.
 fn trellis(arguments: &[&str]) -> Output {
@@ -26,11 +26,11 @@ fn trellis(arguments: &[&str]) -> Output {
         .args(arguments)
         .stdin(Stdio::null())
         .output()
-        .expect("it can be run")
+        .expect("the binary runs")
 }
 
 /// Starts `trellis serve` that listens on `path` only.
-fn serve_on(path: &Path, data: &Path) -> Killed {
+fn serve_on(path: &Path, data: &Path) -> KillOnDrop {
     let port = free_base_port().expect("a port");
     let child = Command::new(TRELLIS)
         .args(["serve", "-l", &format!("unix:{}", path.display()), "-b"])
@@ -41,20 +41,20 @@ fn serve_on(path: &Path, data: &Path) -> Killed {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    Killed(child.expect("it can be run"))
+    KillOnDrop(child.expect("the binary runs"))
 }
 
 /// One question on a Unix socket, asked again until somebody listens.
-fn ask(path: &Path, line: &[u8], answer: &mut [u8]) -> io::Result<()> {
-    let until = Instant::now() + PATIENCE;
+fn request(path: &Path, line: &[u8], reply: &mut [u8]) -> io::Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let asked = UnixStream::connect(path).and_then(|mut stream| {
-            stream.set_read_timeout(Some(PATIENCE))?;
+        let result = UnixStream::connect(path).and_then(|mut stream| {
+            stream.set_read_timeout(Some(TIMEOUT))?;
             stream.write_all(line)?;
-            stream.read_exact(answer)
+            stream.read_exact(reply)
         });
-        match asked {
-            Err(last) if Instant::now() > until => return Err(last),
+        match result {
+            Err(error) if Instant::now() > deadline => return Err(error),
             Err(_) => thread::sleep(Duration::from_millis(20)),
             Ok(()) => return Ok(()),
         }
@@ -62,7 +62,7 @@ fn ask(path: &Path, line: &[u8], answer: &mut [u8]) -> io::Result<()> {
 }
 
 #[test]
-fn edge_133_version_and_help_end_well_and_mistakes_do_not() {
+fn edge_133_version_and_help_succeed_and_usage_errors_fail() {
     let version = trellis(&["--version"]);
     assert!(version.status.success());
     assert!(
@@ -78,55 +78,52 @@ fn edge_133_version_and_help_end_well_and_mistakes_do_not() {
     let help = trellis(&["serve", "--help"]);
     let help = String::from_utf8_lossy(&help.stdout).into_owned();
     for flag in ["-f <MS>", "-F", "-s <BYTES>", "-n", "-c"] {
-        assert!(
-            help.contains(flag),
-            "{flag} is accepted, and so told:\n{help}"
-        );
+        assert!(help.contains(flag), "the help lists {flag}:\n{help}");
     }
 
-    for (mistake, arguments) in [
+    for (case, arguments) in [
         ("an unknown flag", &["serve", "--nonsense"][..]),
         ("a missing value", &["serve", "-z"]),
         ("no number", &["serve", "-z", "abc"]),
         ("a stray argument", &["serve", "stray"]),
     ] {
-        let ended = trellis(arguments);
-        assert_eq!(ended.status.code(), Some(64), "{mistake}: {ended:?}");
-        assert!(!ended.stderr.is_empty(), "{mistake} deserves a sentence");
+        let result = trellis(arguments);
+        assert_eq!(result.status.code(), Some(64), "{case}: {result:?}");
+        assert!(!result.stderr.is_empty(), "{case} prints a message");
     }
 
-    let folder = temporary_folder().expect("a folder");
-    let data = folder.path().join("data");
+    let dir = temporary_dir().expect("a directory");
+    let data = dir.path().join("data");
     let data = data.to_str().expect("a path in UTF-8");
     let too_big = trellis(&["serve", "-b", data, "-z", "2000000000"]);
     assert_eq!(too_big.status.code(), Some(78), "{too_big:?}");
-    let said = String::from_utf8_lossy(&too_big.stderr).into_owned();
+    let output = String::from_utf8_lossy(&too_big.stderr).into_owned();
     assert!(
-        said.contains("body_bytes_max") && said.contains("67108864"),
-        "{said}"
+        output.contains("body_bytes_max") && output.contains("67108864"),
+        "{output}"
     );
 }
 
 #[test]
 fn edge_134_a_unix_socket_serves_and_its_stale_file_is_replaced() {
-    let folder = temporary_folder().expect("a folder");
-    let (path, data) = (folder.path().join("socket"), folder.path().join("data"));
+    let dir = temporary_dir().expect("a directory");
+    let (path, data) = (dir.path().join("socket"), dir.path().join("data"));
     for _ in 0..2 {
         let server = serve_on(&path, &data);
-        let mut answer = [0; 15];
-        ask(&path, b"list-tube-used\r\n", &mut answer).expect("an answer");
-        assert_eq!(answer, *b"USING default\r\n");
+        let mut reply = [0; 15];
+        request(&path, b"list-tube-used\r\n", &mut reply).expect("a reply");
+        assert_eq!(reply, *b"USING default\r\n");
         drop(server);
         assert!(path.exists(), "the file of a killed server stays behind");
     }
 
-    let other = folder.path().join("other");
+    let other = dir.path().join("other");
     fs::write(&other, "not a socket").expect("a file");
     let mut refused = serve_on(&other, &data);
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while refused.0.try_wait().expect("a child").is_none() {
         assert!(
-            Instant::now() < until,
+            Instant::now() < deadline,
             "it should have refused to replace a file that is no socket"
         );
         thread::sleep(Duration::from_millis(20));
@@ -140,13 +137,15 @@ fn edge_134_a_unix_socket_serves_and_its_stale_file_is_replaced() {
 /// systemd listens, and starts the node at the first connection, which waits until it is served (sd_listen_fds(3)).
 #[test]
 fn a_node_serves_the_socket_that_its_service_manager_listens_on() {
-    let folder = temporary_folder().expect("a folder");
+    let dir = temporary_dir().expect("a directory");
     let port = free_base_port().expect("a port");
     let manager = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = manager.local_addr().expect("bound");
     let mut early = TcpStream::connect(address).expect("the manager listens");
-    early.set_read_timeout(Some(PATIENCE)).expect("a socket");
-    early.write_all(b"list-tube-used\r\n").expect("it waits");
+    early.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    early
+        .write_all(b"list-tube-used\r\n")
+        .expect("the write succeeds");
 
     let socket = OwnedFd::from(manager.try_clone().expect("a descriptor"));
     let child = Command::new("sh")
@@ -156,30 +155,30 @@ fn a_node_serves_the_socket_that_its_service_manager_listens_on() {
             TRELLIS,
         ])
         .args(["serve", "-l", "127.0.0.1", "-p", &port.to_string(), "-b"])
-        .arg(folder.path().join("data"))
+        .arg(dir.path().join("data"))
         .args(["--peer-listen", &format!("127.0.0.1:{}", port + 1)])
         .args(["--admin-listen", &format!("127.0.0.1:{}", port + 2)])
         .stdin(Stdio::from(socket))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    let server = Killed(child.expect("it can be run"));
-    let mut answer = [0; 15];
-    early.read_exact(&mut answer).expect("an answer");
-    assert_eq!(answer, *b"USING default\r\n");
+    let server = KillOnDrop(child.expect("the binary runs"));
+    let mut reply = [0; 15];
+    early.read_exact(&mut reply).expect("a reply");
+    assert_eq!(reply, *b"USING default\r\n");
     assert!(
         TcpStream::connect(("127.0.0.1", port)).is_err(),
-        "`listen` and `port` are not looked at, as with beanstalkd"
+        "`listen` and `port` are ignored, as in beanstalkd"
     );
 
     // On its way out it closes what it can't refuse: the manager goes on listening.
     let addr = format!("127.0.0.1:{}", port + 2);
     assert!(trellis(&["drain", "--addr", &addr]).status.success());
     let mut late = TcpStream::connect(address).expect("the manager listens");
-    late.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    late.set_read_timeout(Some(TIMEOUT)).expect("a socket");
     assert!(
-        matches!(late.read(&mut answer), Ok(0) | Err(_)),
-        "try another node"
+        matches!(late.read(&mut reply), Ok(0) | Err(_)),
+        "a drained node closes the connection"
     );
     drop(server);
 }

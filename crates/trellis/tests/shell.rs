@@ -15,7 +15,7 @@ const TRELLIS: &str = env!("CARGO_BIN_EXE_trellis");
 struct Shell(Cluster);
 
 impl Shell {
-    fn open() -> Self {
+    fn start() -> Self {
         Self(Cluster::start(Path::new(TRELLIS), 1).expect("a node"))
     }
 
@@ -28,36 +28,36 @@ impl Shell {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("it can be run");
+            .expect("the binary runs");
         // Who needs no input may have ended.
         let _ = child
             .stdin
             .take()
             .expect("a pipe")
             .write_all(input.as_bytes());
-        let ended = child.wait_with_output().expect("it ends");
-        let text = |bytes| String::from_utf8(bytes).expect("a text");
+        let output = child.wait_with_output().expect("the process exits");
+        let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
         (
-            ended.status.code().unwrap_or(-1),
-            text(ended.stdout),
-            text(ended.stderr),
+            output.status.code().unwrap_or(-1),
+            text(output.stdout),
+            text(output.stderr),
         )
     }
 
     /// What it prints, if it goes well.
-    fn says(&self, line: &str) -> String {
+    fn succeeds(&self, line: &str) -> String {
         let (code, out, err) = self.run(line, "");
         assert_eq!(code, 0, "{line}: {out}{err}");
         out
     }
 
     fn json(&self, line: &str) -> Value {
-        let said = self.says(&format!("{line} --json"));
-        serde_json::from_str(&said).unwrap_or_else(|error| panic!("{line}: {error}: {said}"))
+        let output = self.succeeds(&format!("{line} --json"));
+        serde_json::from_str(&output).unwrap_or_else(|error| panic!("{line}: {error}: {output}"))
     }
 
     /// Why it is refused.
-    fn refuses(&self, line: &str) -> String {
+    fn fails(&self, line: &str) -> String {
         let (code, out, err) = self.run(line, "");
         assert_eq!((code, &*out), (1, ""), "{line}: {err}");
         err
@@ -69,110 +69,110 @@ impl Shell {
         stream
             .write_all(format!("{lines}quit\r\n").as_bytes())
             .expect("sent");
-        let mut heard = String::new();
-        stream.read_to_string(&mut heard).expect("an answer");
-        heard
+        let mut received = String::new();
+        stream.read_to_string(&mut received).expect("a reply");
+        received
     }
 }
 
 #[test]
-fn a_queue_says_what_happens_to_jobs_that_fail() {
-    let shell = Shell::open();
-    let refused = shell.refuses("queues set emails --dead-letter-queue failed");
+fn queue_commands_describe_what_happens_to_failed_jobs() {
+    let shell = Shell::start();
+    let refused = shell.fails("queues set emails --dead-letter-queue failed");
     assert!(
         refused.contains("--create-dead-letter-queue to create it"),
         "{refused}"
     );
     assert_eq!(
-        shell.says("queues set emails --dead-letter-queue failed --create-dead-letter-queue"),
+        shell.succeeds("queues set emails --dead-letter-queue failed --create-dead-letter-queue"),
         "failed: created\nemails: created: dead_letter_queue failed\n\
          emails: a failed job is retried after about 5s, 10s and 20s; after 4 failures, it moves to failed\n"
     );
     assert_eq!(
-        shell.says("queues set emails --max-retries 0 --no-dead-letter-queue"),
+        shell.succeeds("queues set emails --max-retries 0 --no-dead-letter-queue"),
         "emails: changed: dead_letter_queue failed -> none, max_retries 3 -> 0\nemails: when a job fails, it is dropped\n"
     );
-    let refused = shell.refuses("queues create emails");
+    let refused = shell.fails("queues create emails");
     assert!(
         refused.contains("change it with `trellis queues set`"),
         "{refused}"
     );
-    let refused = shell.refuses("queues stats nowhere");
+    let refused = shell.fails("queues stats nowhere");
     assert!(refused.contains("queue_not_found"), "{refused}");
     let names = shell.json("queues list");
     let names: Vec<_> = names["queues"]
         .as_array()
         .expect("queues")
         .iter()
-        .map(|it| &it["name"])
+        .map(|queue| &queue["name"])
         .collect();
     assert_eq!(names, ["emails", "failed"]);
 
     // A tube that had jobs must not begin to lose them; and a pattern means what exists.
     shell.beanstalk("use mail.eu\r\nput 0 0 60 2\r\nhi\r\nuse mail.us\r\nput 0 0 60 2\r\nhi\r\n");
-    let refused = shell.refuses("queues set mail.* --max-retries 0");
+    let refused = shell.fails("queues set mail.* --max-retries 0");
     assert!(
         refused.contains("2 tubes and queues: mail.eu, mail.us"),
         "{refused}"
     );
     assert_eq!(
-        shell.says("queues set mail.* --max-retries 0 --yes"),
+        shell.succeeds("queues set mail.* --max-retries 0 --yes"),
         "mail.eu: created: max_retries 0\nmail.eu: when a job fails, it is buried\n\
          mail.us: created: max_retries 0\nmail.us: when a job fails, it is buried\n"
     );
     shell.beanstalk("watch mail.eu\r\nreserve\r\nrelease 1 0 0\r\n");
-    let stats = shell.says("queues stats mail.eu");
+    let stats = shell.succeeds("queues stats mail.eu");
     assert!(
         stats.contains("ready 0, ") && stats.contains("buried 1, "),
         "{stats}"
     );
 
-    let refused = shell.refuses("queues delete mail.eu");
+    let refused = shell.fails("queues delete mail.eu");
     assert!(
         refused.contains("delete the queue mail.eu and its 1 message (0 in flight)"),
         "{refused}"
     );
     assert_eq!(
-        shell.says("queues delete mail.eu --yes"),
+        shell.succeeds("queues delete mail.eu --yes"),
         "deleted queue mail.eu and 1 message\n"
     );
     assert_eq!(
-        shell.says("queues delete emails"),
+        shell.succeeds("queues delete emails"),
         "deleted queue emails and 0 messages\n"
     );
 }
 
 #[test]
 fn a_worker_can_be_a_shell_script() {
-    let shell = Shell::open();
-    shell.says("queues create work --max-retries 0 --exhausted bury");
-    assert_eq!(shell.says("queues pull work"), "");
+    let shell = Shell::start();
+    shell.succeeds("queues create work --max-retries 0 --exhausted bury");
+    assert_eq!(shell.succeeds("queues pull work"), "");
     let exact = r#"{"n":123456789012345678901234567890}"#;
-    let sent = shell.says(&format!(
+    let sent = shell.succeeds(&format!(
         "queues send work {exact} --dedup-id a --label kind=sum"
     ));
     assert_eq!(
-        shell.says(&format!("queues send work {exact} --dedup-id a")),
+        shell.succeeds(&format!("queues send work {exact} --dedup-id a")),
         sent.replace('\n', " (duplicate)\n")
     );
-    let (code, _, why) = shell.run("queues send work", "hello");
-    assert!(code == 64 && why.contains(r#"'"hello"'"#), "{why}");
-    let found = shell.says("queues messages work --label kind=sum");
+    let (code, _, message) = shell.run("queues send work", "hello");
+    assert!(code == 64 && message.contains(r#"'"hello"'"#), "{message}");
+    let found = shell.succeeds("queues messages work --label kind=sum");
     assert!(found.contains(exact), "{found}");
 
-    let pulled = shell.says("queues pull work --timeout 5m");
+    let pulled = shell.succeeds("queues pull work --timeout 5m");
     let (lease, body) = pulled.split_once(' ').expect("a lease and a body");
     assert_eq!(body.trim_end(), exact);
     assert_eq!(
-        shell.says(&format!("queues fail work {lease} --error smtp")),
+        shell.succeeds(&format!("queues fail work {lease} --error smtp")),
         ""
     );
-    let refused = shell.refuses(&format!("queues fail work {lease}"));
+    let refused = shell.fails(&format!("queues fail work {lease}"));
     assert!(refused.contains("has ended"), "{refused}");
-    let dead = shell.says("queues dead-letters work");
+    let dead = shell.succeeds("queues dead-letters work");
     assert!(dead.contains("attempts") && dead.contains("smtp"), "{dead}");
     assert_eq!(
-        shell.says("queues retry work --yes"),
+        shell.succeeds("queues retry work --yes"),
         "retried: 1 message\n"
     );
 
@@ -181,66 +181,70 @@ fn a_worker_can_be_a_shell_script() {
         shell.run("queues send work --lines", &lines).1,
         "sent: 250 messages\n"
     );
-    let pulled = shell.says("queues pull work --max 100");
+    let pulled = shell.succeeds("queues pull work --max 100");
     let leases: Vec<_> = pulled
         .lines()
         .filter_map(|line| line.split(' ').next())
         .collect();
     assert_eq!(leases.len(), 100);
     assert_eq!(
-        shell.says(&format!("queues ack work {}", leases.join(" "))),
+        shell.succeeds(&format!("queues ack work {}", leases.join(" "))),
         ""
     );
 
-    let refused = shell.refuses("queues purge work");
+    let refused = shell.fails("queues purge work");
     assert!(
         refused.contains("this would delete 151 messages of work; pass --yes"),
         "{refused}"
     );
     assert!(
         shell
-            .says("queues purge work --dry-run")
+            .succeeds("queues purge work --dry-run")
             .starts_with("would delete 151 messages of work\n")
     );
     assert_eq!(
-        shell.says("queues purge work --yes"),
+        shell.succeeds("queues purge work --yes"),
         "deleted: 151 messages\n"
     );
 }
 
 #[test]
 fn jobs_of_a_plain_tube_are_shown_and_cleared() {
-    let shell = Shell::open();
+    let shell = Shell::start();
     shell.beanstalk("put 0 0 60 5\r\nhello\r\nput 0 90 60 3\r\nyou\r\n");
-    let jobs = shell.says("tubes jobs default");
+    let jobs = shell.succeeds("tubes jobs default");
     assert!(jobs.contains("hello") && !jobs.contains("you"), "{jobs}");
     assert!(
         shell
-            .says("tubes jobs default --state delayed")
+            .succeeds("tubes jobs default --state delayed")
             .contains("you")
     );
-    let none = shell.says("tubes jobs default --state buried");
+    let none = shell.succeeds("tubes jobs default --state buried");
     assert_eq!(
         none,
         "no matching messages; default has ready 1, delayed 1, in flight 0, buried 0 (see --state)\n"
     );
     assert_eq!(
-        shell.says("tubes clear default --state ready --yes"),
+        shell.succeeds("tubes clear default --state ready --yes"),
         "deleted: 1 message\n"
     );
     assert_eq!(shell.json("tubes clear default --yes")["done"], 1);
     assert!(
         shell
-            .says("queues pause default --for 5m")
+            .succeeds("queues pause default --for 5m")
             .contains("for 5m")
     );
-    assert!(shell.says("queues resume default").contains("is resumed"));
+    assert!(
+        shell
+            .succeeds("queues resume default")
+            .contains("is resumed")
+    );
 }
 
 #[test]
-fn an_address_that_is_no_api_says_so() {
-    let shell = Shell::open();
-    let refused = shell.refuses(&format!(
+fn a_wrong_api_address_is_explained() {
+    let shell = Shell::start();
+    let refused = shell.fails(&format!(
         "queues stats default --api {}",
         shell.0.admin_address(0)
     ));
@@ -248,7 +252,7 @@ fn an_address_that_is_no_api_says_so() {
         refused.contains("does not appear to be the Trellis HTTP API"),
         "{refused}"
     );
-    let nobody = free_base_port().expect("a port");
-    let (code, _, why) = shell.run(&format!("queues list --api 127.0.0.1:{nobody}"), "");
-    assert!(code == 69 && why.contains("--api"), "{code} {why}");
+    let unused_port = free_base_port().expect("a port");
+    let (code, _, message) = shell.run(&format!("queues list --api 127.0.0.1:{unused_port}"), "");
+    assert!(code == 69 && message.contains("--api"), "{code} {message}");
 }

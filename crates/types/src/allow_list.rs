@@ -16,7 +16,7 @@ pub struct Network(IpNet);
 
 /// No network. Says what is allowed instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BadNetwork;
+pub struct ParseNetworkError;
 
 impl AllowList {
     /// Whether it names no network, and so takes all.
@@ -40,35 +40,35 @@ impl FromIterator<Network> for AllowList {
 
 /// `IpNet` has its own parser, but that rejects a single address and accepts IPv4-mapped networks, which never match.
 impl FromStr for Network {
-    type Err = BadNetwork;
+    type Err = ParseNetworkError;
 
-    fn from_str(text: &str) -> Result<Self, BadNetwork> {
+    fn from_str(text: &str) -> Result<Self, ParseNetworkError> {
         let (address, prefix) = match text.split_once('/') {
             Some((address, prefix)) => (address, Some(prefix)),
             None => (text, None),
         };
-        let address: IpAddr = address.parse().map_err(|_| BadNetwork)?;
+        let address: IpAddr = address.parse().map_err(|_| ParseNetworkError)?;
         let width = if address.is_ipv4() { 32 } else { 128 };
         let prefix = match prefix {
             // `u8` takes a sign, too.
             Some(digits) if digits.bytes().all(|byte| byte.is_ascii_digit()) => {
-                digits.parse().map_err(|_| BadNetwork)?
+                digits.parse().map_err(|_| ParseNetworkError)?
             }
-            Some(_) => return Err(BadNetwork),
+            Some(_) => return Err(ParseNetworkError),
             None => width,
         };
         let is_mapped =
             matches!(address, IpAddr::V6(v6) if Ipv6Addr::to_ipv4_mapped(&v6).is_some());
         if is_mapped {
-            return Err(BadNetwork);
+            return Err(ParseNetworkError);
         }
         IpNet::new(address, prefix)
             .map(Self)
-            .map_err(|_| BadNetwork)
+            .map_err(|_| ParseNetworkError)
     }
 }
 
-impl fmt::Display for BadNetwork {
+impl fmt::Display for ParseNetworkError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a network such as 10.0.0.0/8 or 2001:db8::/32, or an address")
     }
@@ -87,15 +87,15 @@ mod tests {
     }
 
     #[test]
-    fn only_listed_networks_are_let_in() {
-        let office = ["10.1.0.0/16", "192.0.2.7", "2001:db8::/33"];
+    fn only_listed_networks_are_allowed() {
+        let networks = ["10.1.0.0/16", "192.0.2.7", "2001:db8::/33"];
         for inside in [
             "10.1.255.255",
             "::ffff:10.1.2.3",
             "192.0.2.7",
             "2001:db8:7fff::1",
         ] {
-            assert!(allows(&office, inside), "{inside}");
+            assert!(allows(&networks, inside), "{inside}");
         }
         for outside in [
             "10.2.0.0",
@@ -104,19 +104,19 @@ mod tests {
             "::1",
             "::ffff:10.2.0.1",
         ] {
-            assert!(!allows(&office, outside), "{outside}");
+            assert!(!allows(&networks, outside), "{outside}");
         }
     }
 
     #[test]
-    fn an_empty_list_and_a_prefix_of_nothing_let_all_in() {
+    fn an_empty_list_allows_all_and_a_zero_prefix_allows_its_family() {
         assert!(allows(&[], "::1") && allows(&[], "192.0.2.1"));
         assert!(allows(&["0.0.0.0/0"], "192.0.2.1") && !allows(&["0.0.0.0/0"], "::1"));
         assert!(allows(&["::/0"], "::1") && !allows(&["::/0"], "192.0.2.1"));
     }
 
     #[test]
-    fn what_is_no_network_is_refused() {
+    fn invalid_networks_are_rejected() {
         for text in [
             "",
             "10.0.0.0/33",
@@ -127,7 +127,7 @@ mod tests {
             "::ffff:10.0.0.0/104",
             "lan",
         ] {
-            assert_eq!(text.parse::<Network>(), Err(BadNetwork), "{text}");
+            assert_eq!(text.parse::<Network>(), Err(ParseNetworkError), "{text}");
         }
     }
 }

@@ -36,7 +36,7 @@ pub struct NodeId(pub u64);
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 #[serde(transparent)]
-pub struct Run(pub u64);
+pub struct Epoch(pub u64);
 
 /// Numbers the connections of one origin: 1, 2, 3 …, never reused within it. 0 is nobody.
 #[derive(
@@ -47,11 +47,11 @@ pub struct ConnectionId(pub u64);
 
 /// One run of one node: the unit that holds sessions, dedupes batches and is leased.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct OriginId {
+pub struct IncarnationId {
     /// The node.
     pub node: NodeId,
     /// Which of its runs.
-    pub run: Run,
+    pub epoch: Epoch,
 }
 
 /// A client as the cluster knows it. Its socket is a connection of the origin's node.
@@ -60,7 +60,7 @@ pub struct OriginId {
 )]
 pub struct SessionId {
     /// Where its socket is.
-    pub origin: OriginId,
+    pub incarnation: IncarnationId,
     /// Which socket.
     pub connection: ConnectionId,
 }
@@ -68,9 +68,9 @@ pub struct SessionId {
 impl SessionId {
     /// The holder of an orphaned reservation, whose session the cluster has ended. No node has this origin.
     pub const ORPHAN: Self = Self {
-        origin: OriginId {
+        incarnation: IncarnationId {
             node: NodeId(0),
-            run: Run(0),
+            epoch: Epoch(0),
         },
         connection: ConnectionId(1),
     };
@@ -109,13 +109,13 @@ impl fmt::Debug for NodeId {
 }
 
 /// As people see it everywhere else.
-impl fmt::Debug for OriginId {
+impl fmt::Debug for IncarnationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl fmt::Display for Run {
+impl fmt::Display for Epoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -127,15 +127,15 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-impl fmt::Display for OriginId {
+impl fmt::Display for IncarnationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.node, self.run)
+        write!(f, "{}/{}", self.node, self.epoch)
     }
 }
 
 impl fmt::Display for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.origin, self.connection)
+        write!(f, "{}/{}", self.incarnation, self.connection)
     }
 }
 
@@ -144,16 +144,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_reads_node_run_connection() {
-        let origin = OriginId {
+    fn a_session_id_is_displayed_as_node_epoch_connection() {
+        let incarnation = IncarnationId {
             node: NodeId(0xab),
-            run: Run(3),
+            epoch: Epoch(3),
         };
         let session = SessionId {
-            origin,
+            incarnation,
             connection: ConnectionId(7),
         };
         assert_eq!(session.to_string(), "00000000000000ab/3/7");
-        assert_eq!(format!("{:?}", Some(origin)), "Some(00000000000000ab/3)");
+        assert_eq!(
+            format!("{:?}", Some(incarnation)),
+            "Some(00000000000000ab/3)"
+        );
     }
 }

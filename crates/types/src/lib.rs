@@ -11,10 +11,10 @@ mod id;
 mod time;
 mod tube_name;
 
-pub use allow_list::{AllowList, BadNetwork, Network};
-pub use id::{ConnectionId, GroupId, JobId, NodeId, OriginId, Run, SessionId};
+pub use allow_list::{AllowList, Network, ParseNetworkError};
+pub use id::{ConnectionId, Epoch, GroupId, IncarnationId, JobId, NodeId, SessionId};
 pub use time::{Seconds, Timestamp};
-pub use tube_name::{BadTubeName, TubeName};
+pub use tube_name::{TubeName, TubeNameError};
 
 use serde::{Deserialize, Serialize};
 

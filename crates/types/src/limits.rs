@@ -27,30 +27,30 @@ pub const SAFETY_MARGIN_MS: u64 = 1_000;
 /// A wait that was passed over and whose time is up beside a ready job is looked at again so much
 /// later, in milliseconds: often enough that nobody notices, seldom enough for the log. A constant
 /// of the feature level.
-pub const PASSED_OVER_LOOK_MS: u64 = 500;
+pub const SUSPENDED_RESERVE_RECHECK_MS: u64 = 500;
 
 /// Due events that an entry fires at most, so that a mass expiry cannot stall apply: a few
 /// milliseconds of work. What fell due while nobody led is nearly always less, and is seen as a
 /// whole by the first who asks then. A constant of the feature level: every node must stop at the
 /// same event.
-pub const DUE_AT_ONCE_MAX: usize = 1_000;
+pub const TIMERS_PER_ENTRY_MAX: usize = 1_000;
 
 /// The same for an entry of the leader itself (a tick) that finds what the one before has left
 /// over: about half a millisecond of work. A constant of the feature level, as above.
-pub const DUE_PER_TICK_MAX: usize = 250;
+pub const BACKLOG_TIMERS_PER_TICK: usize = 250;
 
 /// And for an entry with clients' commands that finds it: those clients wait for the entry. With many
 /// commands it is [`DUE_PER_COMMAND_MAX`] for each. A constant of the feature level, as above.
-pub const DUE_PER_BATCHES_MAX: usize = 50;
+pub const BACKLOG_TIMERS_PER_CLIENT_ENTRY: usize = 50;
 
 /// A command brings one due event at most (a delay, a time-out, a hold). An entry takes away more than
 /// it brings, or what is left over once would grow for ever under load. A constant of the feature
 /// level, as above.
-pub const DUE_PER_COMMAND_MAX: usize = 2;
+pub const BACKLOG_TIMERS_PER_COMMAND: usize = 2;
 
 /// Jobs that one command of a kick moves at most; a larger kick is carried out in portions, between
 /// which others' commands have their turn. About half a millisecond of work.
-pub const KICK_PORTION_JOBS: u32 = 250;
+pub const KICK_CHUNK_JOBS: u32 = 250;
 
 /// Queues in the whole cluster: tubes with a policy. Each takes about a KiB of memory, seven if it had
 /// traffic all week.
@@ -63,10 +63,10 @@ pub const DOCUMENTS_MAX: usize = 20_000;
 pub const MESSAGES_PER_COMMAND_MAX: usize = 100;
 
 /// Messages that one action changes: about half a millisecond of work, as with a kick.
-pub const ACTED_ON_MAX: usize = 250;
+pub const BULK_MESSAGES_MAX: usize = 250;
 
 /// Bytes of a message's body that is sent over HTTP.
-pub const MESSAGE_BYTES_MAX: usize = 128 * 1024;
+pub const MESSAGE_BODY_BYTES_MAX: usize = 128 * 1024;
 
 /// Longest time that a message may be kept back, in seconds: seven days.
 pub const MESSAGE_DELAY_SECONDS_MAX: u32 = 7 * 24 * 3_600;
@@ -75,7 +75,7 @@ pub const MESSAGE_DELAY_SECONDS_MAX: u32 = 7 * 24 * 3_600;
 pub const MESSAGE_PRIORITY_DEFAULT: u32 = 1_024;
 
 /// Bytes of the bodies that one request sends together.
-pub const BATCH_OF_MESSAGES_BYTES_MAX: usize = 256 * 1024;
+pub const SEND_BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// Bytes of the bodies that one request pulls together, unless it is a single one.
 pub const PULLED_BYTES_MAX: u64 = 8 * 1024 * 1024;
@@ -207,14 +207,14 @@ pub const CONNECTIONS_MAX_DEFAULT: usize = 20_000;
 
 /// Sessions of one node's HTTP requests, workers and webhooks. A backstop: the frontends limit those that wait well below
 /// it, so that short requests always find room.
-pub const GUESTS_MAX: usize = 80_000;
+pub const API_SESSIONS_MAX: usize = 80_000;
 
 /// Connections of one HTTP port, and the long polls and subscriptions of one client at one node.
 pub const API_CONNECTIONS_MAX: usize = 10_000;
 
 /// Bytes of replies in memory for slow readers of one node, before the one whose client has taken
 /// nothing for longest is closed; bodies on disk wait there.
-pub const OWED_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const UNSENT_REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Bytes of bodies kept in memory by one node, the newest ones: what a queue of ordinary length
 /// holds. More would only be copies of what lies on disk.
@@ -222,7 +222,7 @@ pub const BODY_CACHE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 
 /// Bytes of bodies that may be arriving at one node, from all clients together, before the one
 /// whose sender has stopped for longest is closed.
-pub const ARRIVING_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const PARTIAL_BODY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Bytes of a body from which it counts as large: large ones are read in within a bound of their
 /// own, so that they neither fill the node nor keep small ones waiting.
@@ -238,13 +238,13 @@ pub const LARGE_BODY_BYTES_PER_SECOND_MIN: usize = 256 * 1024;
 
 /// Jobs that `trellis import` has on their way at once: as many may be there twice when it, or a server, dies. Enough
 /// that a sync on a majority costs each of them little.
-pub const MOVED_AT_ONCE_JOBS_MAX: usize = 64;
+pub const IMPORT_JOBS_IN_FLIGHT_MAX: usize = 64;
 
 /// Bytes of bodies that `trellis import` has on their way at once; one job is taken however large.
-pub const MOVED_AT_ONCE_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const IMPORT_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
 /// Bytes of a file with settings, certificates or tokens that is read again while a node runs. Far above any real one.
-pub const WATCHED_FILE_BYTES_MAX: usize = 1024 * 1024;
+pub const RELOADED_FILE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Networks in one allow-list: each connection is compared with all of them.
 pub const ALLOW_LIST_MAX: usize = 1_000;

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_stays_at_its_ends_instead_of_wrapping() {
+    fn timestamp_arithmetic_saturates() {
         let (start, end) = (Timestamp(0), Timestamp(u64::MAX));
         assert_eq!(end.after(Seconds(1)), end);
         assert_eq!(end.after_ms(1), end);

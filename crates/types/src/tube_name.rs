@@ -14,7 +14,7 @@ pub struct TubeName(Arc<str>);
 
 /// Why some bytes are no tube name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadTubeName {
+pub enum TubeNameError {
     /// No byte at all.
     #[error("a tube name must not be empty")]
     Empty,
@@ -26,7 +26,7 @@ pub enum BadTubeName {
     TooLong(usize),
     /// A byte outside the alphabet.
     #[error("a tube name may contain only letters, digits and - + / ; . $ _ ( )")]
-    Alphabet,
+    InvalidByte,
 }
 
 impl TubeName {
@@ -40,16 +40,16 @@ impl TubeName {
     /// # Errors
     ///
     /// The first breach in the order empty, alphabet, leading hyphen, length.
-    pub fn parse(raw: &[u8]) -> Result<Self, BadTubeName> {
+    pub fn parse(raw: &[u8]) -> Result<Self, TubeNameError> {
         match raw {
-            [] => Err(BadTubeName::Empty),
-            _ if !raw.iter().all(|byte| Self::allows(*byte)) => Err(BadTubeName::Alphabet),
-            [b'-', ..] => Err(BadTubeName::LeadingHyphen),
-            _ if raw.len() > limits::TUBE_NAME_BYTES_MAX => Err(BadTubeName::TooLong(raw.len())),
+            [] => Err(TubeNameError::Empty),
+            _ if !raw.iter().all(|byte| Self::allows(*byte)) => Err(TubeNameError::InvalidByte),
+            [b'-', ..] => Err(TubeNameError::LeadingHyphen),
+            _ if raw.len() > limits::TUBE_NAME_BYTES_MAX => Err(TubeNameError::TooLong(raw.len())),
             // The alphabet is ASCII, so this cannot fail; it is checked all the same.
             _ => std::str::from_utf8(raw)
                 .map(|text| Self(text.into()))
-                .map_err(|_| BadTubeName::Alphabet),
+                .map_err(|_| TubeNameError::InvalidByte),
         }
     }
 
@@ -76,7 +76,7 @@ impl fmt::Display for TubeName {
 }
 
 impl TryFrom<String> for TubeName {
-    type Error = BadTubeName;
+    type Error = TubeNameError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         Self::parse(text.as_bytes())
@@ -94,19 +94,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_one_to_two_hundred_bytes_of_the_alphabet() {
-        assert_eq!(TubeName::parse(b""), Err(BadTubeName::Empty));
-        assert_eq!(TubeName::parse(b"-a"), Err(BadTubeName::LeadingHyphen));
-        assert_eq!(TubeName::parse(b"a b"), Err(BadTubeName::Alphabet));
-        assert_eq!(TubeName::parse("ä".as_bytes()), Err(BadTubeName::Alphabet));
+    fn a_name_has_1_to_200_allowed_bytes() {
+        assert_eq!(TubeName::parse(b""), Err(TubeNameError::Empty));
+        assert_eq!(TubeName::parse(b"-a"), Err(TubeNameError::LeadingHyphen));
+        assert_eq!(TubeName::parse(b"a b"), Err(TubeNameError::InvalidByte));
+        assert_eq!(
+            TubeName::parse("ä".as_bytes()),
+            Err(TubeNameError::InvalidByte)
+        );
         assert!(TubeName::parse(&[b'a'; 200]).is_ok());
         assert_eq!(
             TubeName::parse(&[b'a'; 201]),
-            Err(BadTubeName::TooLong(201))
+            Err(TubeNameError::TooLong(201))
         );
-        let all = b"A-Za-z09-+/;.$_()";
+        let valid = b"A-Za-z09-+/;.$_()";
         assert_eq!(
-            TubeName::parse(all).map(String::from).as_deref(),
+            TubeName::parse(valid).map(String::from).as_deref(),
             Ok("A-Za-z09-+/;.$_()")
         );
     }

@@ -7,7 +7,7 @@ mod any_frame;
 
 use adf::{ACTIONS, Form, Reply};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use trellis_wire::adf::{Done, Encoding, Misread, Unsayable};
+use trellis_wire::adf::{BodyEncodingError, Encoding, RequestError, Success};
 
 const FORMS: [(Encoding, Form); 2] = [
     (Encoding::Json, Form::Json),
@@ -15,45 +15,47 @@ const FORMS: [(Encoding, Form); 2] = [
 ];
 
 #[test]
-fn each_action_is_read_and_answered_with_what_belongs_to_it() {
+fn each_action_is_decoded_and_gets_its_response_fields() {
     for (encoding, form) in FORMS {
         for action in ACTIONS {
             let frame = form.request(action, "r-1", "/order/new", "grün".as_bytes());
-            let request = encoding.read(&frame).expect("a request");
+            let request = encoding.decode_request(&frame).expect("a request");
             let body = if action.ends_with("push") {
                 "grün"
             } else {
                 ""
             };
             assert_eq!(request.body, body.as_bytes(), "{action}");
-            let done = match action {
-                "lpush" | "rpush" => Done::Pushed(1 << 40),
-                "count" | "clear" => Done::Counted(7),
-                "pull" => Done::Pulled {
+            let success = match action {
+                "lpush" | "rpush" => Success::Pushed(1 << 40),
+                "count" | "clear" => Success::Count(7),
+                "pull" => Success::Pulled {
                     body: "grün".into(),
                     duplications: 2,
-                    message: 1 << 40,
+                    message_id: 1 << 40,
                 },
-                _ => Done::Plainly,
+                _ => Success::Empty,
             };
-            let answer = encoding
-                .answer(&request, &Ok(done))
-                .expect("it can be said");
-            let pulls = action == "pull";
+            let response = encoding
+                .encode_response(&request, &Ok(success))
+                .expect("the body can be encoded");
+            let is_pull = action == "pull";
             let expected = Reply {
                 action: action.to_owned(),
                 id: "r-1".to_owned(),
                 queue: "/order/new".to_owned(),
                 result: "ok".to_owned(),
-                body: pulls.then(|| "grün".into()),
-                duplications: pulls.then_some(2),
-                message: (pulls || action.ends_with("push")).then_some(1 << 40),
+                body: is_pull.then(|| "grün".into()),
+                duplications: is_pull.then_some(2),
+                message: (is_pull || action.ends_with("push")).then_some(1 << 40),
                 count: matches!(action, "count" | "clear").then_some(7),
             };
-            assert_eq!(form.reply(&answer), Some(expected));
+            assert_eq!(form.reply(&response), Some(expected));
 
-            let failed = encoding.answer(&request, &Err("it is full".to_owned()));
-            let reply = form.reply(&failed.expect("words")).expect("a reply");
+            let failed = encoding.encode_response(&request, &Err("it is full".to_owned()));
+            let reply = form
+                .reply(&failed.expect("words"))
+                .expect("the error response can be parsed");
             assert_eq!(reply.result, "it is full");
             assert_eq!((reply.body, reply.message, reply.count), (None, None, None));
         }
@@ -61,53 +63,60 @@ fn each_action_is_read_and_answered_with_what_belongs_to_it() {
 }
 
 /// The answer to a wrong frame.
-fn refused(encoding: Encoding, form: Form, frame: &[u8]) -> Reply {
-    match encoding.read(frame) {
-        Err(Misread::Answer(answer)) => form.reply(&answer).expect("a reply"),
+fn error_reply(encoding: Encoding, form: Form, frame: &[u8]) -> Reply {
+    match encoding.decode_request(frame) {
+        Err(RequestError::Invalid(response)) => form.reply(&response).expect("a reply"),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn whoever_can_be_told_is_told_what_is_wrong() {
+fn an_invalid_request_gets_an_error_response_if_its_id_is_readable() {
     for (encoding, form) in FORMS {
-        for (action, id, queue, why) in [
+        for (action, id, queue, expected_error) in [
             ("push", "1", "q", "unknown action"),
             ("pull", "1", "no name", "invalid queue name"),
             ("pull", "1", "", "invalid queue name"),
             ("pull", "", "q", "the requestid has 0"),
         ] {
-            let reply = refused(encoding, form, &form.request(action, id, queue, b""));
-            assert!(reply.result.starts_with(why), "{}", reply.result);
+            let reply = error_reply(encoding, form, &form.request(action, id, queue, b""));
+            assert!(reply.result.starts_with(expected_error), "{}", reply.result);
             assert_eq!((&*reply.id, &*reply.queue), (id, queue));
         }
     }
     let long = "i".repeat(33);
-    let asks = |form: Form| form.request("pull", &long, "q", b"");
-    let reply = refused(Encoding::Json, Form::Json, &asks(Form::Json));
+    let request_frame = |form: Form| form.request("pull", &long, "q", b"");
+    let reply = error_reply(Encoding::Json, Form::Json, &request_frame(Form::Json));
     assert_eq!(
         reply.result,
         "the requestid has 33 characters; expected 1 to 32"
     );
-    assert!(Encoding::Binary.read(&asks(Form::Binary)).is_ok());
+    assert!(
+        Encoding::Binary
+            .decode_request(&request_frame(Form::Binary))
+            .is_ok()
+    );
 
     let mut push = Form::Binary.request("rpush", "1", "q", b"body");
     push.push(0);
-    let reply = refused(Encoding::Binary, Form::Binary, &push);
+    let reply = error_reply(Encoding::Binary, Form::Binary, &push);
     assert_eq!(
         reply.result,
         "unexpected bytes after the end of the request"
     );
     for end in 4..push.len() - 1 {
-        let reply = refused(Encoding::Binary, Form::Binary, &push[..end]);
+        let reply = error_reply(Encoding::Binary, Form::Binary, &push[..end]);
         assert_eq!(
             (&*reply.id, &*reply.result),
             ("1", "the frame is truncated")
         );
     }
     for end in 0..4 {
-        let read = Encoding::Binary.read(&push[..end]);
-        assert!(matches!(read, Err(Misread::Unreadable(_))), "{read:?}");
+        let decoded = Encoding::Binary.decode_request(&push[..end]);
+        assert!(
+            matches!(decoded, Err(RequestError::Unreadable(_))),
+            "{decoded:?}"
+        );
     }
     for text in [
         "",
@@ -117,33 +126,36 @@ fn whoever_can_be_told_is_told_what_is_wrong() {
         "{\"requestid\": 1}",
         "{\"requestid\": \"1\"",
     ] {
-        let read = Encoding::Json.read(text.as_bytes());
-        assert!(matches!(read, Err(Misread::Unreadable(_))), "{read:?}");
+        let decoded = Encoding::Json.decode_request(text.as_bytes());
+        assert!(
+            matches!(decoded, Err(RequestError::Unreadable(_))),
+            "{decoded:?}"
+        );
     }
 }
 
 #[test]
-fn a_body_that_does_not_go_into_an_encoding_is_not_sent_in_it() {
-    let said = |encoding: Encoding, form: Form, body: Vec<u8>| {
-        let request = encoding.read(&form.request("pull", "1", "q", b""));
-        let done = Done::Pulled {
+fn a_body_that_an_encoding_cannot_represent_is_an_error() {
+    let encode_pull_response = |encoding: Encoding, form: Form, body: Vec<u8>| {
+        let request = encoding.decode_request(&form.request("pull", "1", "q", b""));
+        let success = Success::Pulled {
             body: body.into(),
             duplications: 0,
-            message: 1,
+            message_id: 1,
         };
-        encoding.answer(&request.expect("a request"), &Ok(done))
+        encoding.encode_response(&request.expect("a request"), &Ok(success))
     };
-    let json = said(Encoding::Json, Form::Json, vec![0xff]);
-    assert_eq!(json, Err(Unsayable::NoText));
-    assert!(said(Encoding::Json, Form::Json, vec![b'a'; 70_000]).is_ok());
-    let binary = said(Encoding::Binary, Form::Binary, vec![b'a'; 65_536]);
-    assert_eq!(binary, Err(Unsayable::TooLong(65_536)));
-    assert!(said(Encoding::Binary, Form::Binary, vec![0xff; 65_535]).is_ok());
+    let json = encode_pull_response(Encoding::Json, Form::Json, vec![0xff]);
+    assert_eq!(json, Err(BodyEncodingError::NotUtf8));
+    assert!(encode_pull_response(Encoding::Json, Form::Json, vec![b'a'; 70_000]).is_ok());
+    let binary = encode_pull_response(Encoding::Binary, Form::Binary, vec![b'a'; 65_536]);
+    assert_eq!(binary, Err(BodyEncodingError::TooLong(65_536)));
+    assert!(encode_pull_response(Encoding::Binary, Form::Binary, vec![0xff; 65_535]).is_ok());
 }
 
 /// Sound frames with a few bytes changed, cut and doubled: pure noise has no request id.
 #[test]
-fn byte_soup_is_digested() {
+fn mutated_frames_satisfy_the_codec_properties() {
     let seed = std::env::var("TRELLIS_SEED")
         .ok()
         .and_then(|text| text.parse().ok());
@@ -157,17 +169,17 @@ fn byte_soup_is_digested() {
             .collect();
         let mut frame = form.request(action, "id-1", "/a/queue", &body);
         for _ in 0..random.random_range(0..4) {
-            let at = random.random_range(0..frame.len());
+            let offset = random.random_range(0..frame.len());
             match random.random_range(0..4) {
-                0 => frame[at] = random.random(),
-                1 => frame.truncate(at.max(1)),
-                2 => frame.insert(at, random.random()),
-                _ => frame.extend_from_within(at..),
+                0 => frame[offset] = random.random(),
+                1 => frame.truncate(offset.max(1)),
+                2 => frame.insert(offset, random.random()),
+                _ => frame.extend_from_within(offset..),
             }
         }
-        let checked = std::panic::catch_unwind(|| any_frame::check(&frame));
+        let result = std::panic::catch_unwind(|| any_frame::check(&frame));
         assert!(
-            checked.is_ok(),
+            result.is_ok(),
             "seed {seed}; replay: TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-wire --test adf; frame \"{}\"",
             frame.escape_ascii()
         );

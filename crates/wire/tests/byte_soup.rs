@@ -6,10 +6,10 @@ mod property;
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use property::{replies_of, steps_of};
+use property::{decode_replies, decode_requests};
 
 /// Pieces that make deep states likely: pure noise rarely gets past the first word.
-const CRUMBS: &[&[u8]] = &[
+const FRAGMENTS: &[&[u8]] = &[
     b"put ",
     b"put 0 0 1 ",
     b"put 1 2 3 7\r\n",
@@ -54,25 +54,25 @@ const CRUMBS: &[&[u8]] = &[
     b"USING ",
 ];
 
-fn soup(random: &mut StdRng) -> Vec<u8> {
+fn random_input(random: &mut StdRng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..random.random_range(0..60) {
         match random.random_range(0..10) {
             0 => bytes.push(random.random()),
             1 => {
-                let byte = *CRUMBS[random.random_range(0..CRUMBS.len())]
+                let byte = *FRAGMENTS[random.random_range(0..FRAGMENTS.len())]
                     .first()
                     .unwrap_or(&0);
                 bytes.resize(bytes.len() + random.random_range(0..500), byte);
             }
-            _ => bytes.extend_from_slice(CRUMBS[random.random_range(0..CRUMBS.len())]),
+            _ => bytes.extend_from_slice(FRAGMENTS[random.random_range(0..FRAGMENTS.len())]),
         }
     }
     bytes
 }
 
 #[test]
-fn byte_soup_is_digested() {
+fn random_input_decodes_the_same_whole_and_in_chunks() {
     let seed = std::env::var("TRELLIS_SEED")
         .ok()
         .and_then(|text| text.parse().ok());
@@ -82,16 +82,19 @@ fn byte_soup_is_digested() {
             "seed {seed}; replay: TRELLIS_SEED={seed} sh tests/scripts/cargo.sh test -p trellis-wire --test byte_soup"
         );
         let mut random = StdRng::seed_from_u64(seed);
-        let bytes = soup(&mut random);
-        let pieces: Vec<usize> = (0..8).map(|_| random.random_range(1..64)).collect();
+        let bytes = random_input(&mut random);
+        let chunk_sizes: Vec<usize> = (0..8).map(|_| random.random_range(1..64)).collect();
         let body_bytes_max = [0, 10, 1_000, 65_535][random.random_range(0..4)];
         let outcome = std::panic::catch_unwind(|| {
             assert_eq!(
-                steps_of(&bytes, &pieces, body_bytes_max),
-                steps_of(&bytes, &[], body_bytes_max),
-                "cut and whole differ"
+                decode_requests(&bytes, &chunk_sizes, body_bytes_max),
+                decode_requests(&bytes, &[], body_bytes_max),
+                "the result depends on how the input is split"
             );
-            assert_eq!(replies_of(&bytes, &pieces), replies_of(&bytes, &[]));
+            assert_eq!(
+                decode_replies(&bytes, &chunk_sizes),
+                decode_replies(&bytes, &[])
+            );
         });
         assert!(
             outcome.is_ok(),

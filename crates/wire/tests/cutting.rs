@@ -5,13 +5,14 @@ mod property;
 use bytes::{Bytes, BytesMut};
 use proptest::{collection::vec, prelude::*};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
-use trellis_wire::beanstalk::{Reply, Request, Step, client::encode_request};
+use trellis_wire::beanstalk::{DecodeStep, Reply, Request, client::encode_request};
 
-use property::{replies_of, steps_of};
+use property::{decode_replies, decode_requests};
 
 fn tube() -> impl Strategy<Value = TubeName> {
-    "[A-Za-z0-9+/;.$_()][A-Za-z0-9+/;.$_()-]{0,199}"
-        .prop_map(|text| TubeName::parse(text.as_bytes()).expect("the pattern is the alphabet"))
+    "[A-Za-z0-9+/;.$_()][A-Za-z0-9+/;.$_()-]{0,199}".prop_map(|text| {
+        TubeName::parse(text.as_bytes()).expect("the pattern generates valid names")
+    })
 }
 
 fn body() -> impl Strategy<Value = Bytes> {
@@ -97,57 +98,57 @@ fn reply() -> impl Strategy<Value = Reply> {
 }
 
 /// Everything at once: good lines, bad lines, long lines, bodies with every ending.
-fn talk() -> Vec<u8> {
-    let mut talk = Vec::new();
-    talk.extend_from_slice(b"list-tube-used\r\n\r\nuse a\rb\r\nuse a\nb\r\nquit\0\r\n");
-    talk.extend_from_slice(b"put 0 0 1 5\r\nhello\r\nput 1 2 3 0\r\n\r\n");
-    talk.extend_from_slice(b"put 0 0 1 3\r\nabcdef\r\nput 0 0 1 9 9\r\nput 0 0 1 30\r\n");
-    talk.extend_from_slice(&[b'\r'; 32]);
+fn mixed_input() -> Vec<u8> {
+    let mut input = Vec::new();
+    input.extend_from_slice(b"list-tube-used\r\n\r\nuse a\rb\r\nuse a\nb\r\nquit\0\r\n");
+    input.extend_from_slice(b"put 0 0 1 5\r\nhello\r\nput 1 2 3 0\r\n\r\n");
+    input.extend_from_slice(b"put 0 0 1 3\r\nabcdef\r\nput 0 0 1 9 9\r\nput 0 0 1 30\r\n");
+    input.extend_from_slice(&[b'\r'; 32]);
     for length in [222, 223, 224, 225, 447, 448] {
-        talk.extend_from_slice(&vec![b'x'; length]);
-        talk.extend_from_slice(b"\r\nlist-tubes\r\n");
-        talk.extend_from_slice(&vec![b'\r'; length]);
-        talk.extend_from_slice(b"\nstats\r\n");
+        input.extend_from_slice(&vec![b'x'; length]);
+        input.extend_from_slice(b"\r\nlist-tubes\r\n");
+        input.extend_from_slice(&vec![b'\r'; length]);
+        input.extend_from_slice(b"\nstats\r\n");
     }
-    talk.extend_from_slice(b"put 7 7 7 20\r\nput 0 0 1 1\r\na\r\nquit\r\nkick 5");
-    talk
+    input.extend_from_slice(b"put 7 7 7 20\r\nput 0 0 1 1\r\na\r\nquit\r\nkick 5");
+    input
 }
 
 proptest! {
     #[test]
-    fn cutting_the_stream_changes_nothing(pieces in vec(1usize..9, 0..40)) {
-        prop_assert_eq!(steps_of(&talk(), &pieces, 20), steps_of(&talk(), &[], 20));
+    fn splitting_the_stream_does_not_change_the_result(chunk_sizes in vec(1usize..9, 0..40)) {
+        prop_assert_eq!(decode_requests(&mixed_input(), &chunk_sizes, 20), decode_requests(&mixed_input(), &[], 20));
     }
 
     #[test]
-    fn what_a_client_encodes_is_what_the_server_decodes(
+    fn requests_round_trip(
         requests in vec(request(), 1..12),
-        pieces in vec(1usize..900, 0..8),
+        chunk_sizes in vec(1usize..900, 0..8),
     ) {
         let mut bytes = BytesMut::new();
         for request in &requests {
             encode_request(request, &mut bytes);
         }
-        let expected: Vec<_> = requests.into_iter().map(Step::Request).collect();
-        prop_assert_eq!(steps_of(&bytes, &pieces, 65_535), expected);
+        let expected: Vec<_> = requests.into_iter().map(DecodeStep::Request).collect();
+        prop_assert_eq!(decode_requests(&bytes, &chunk_sizes, 65_535), expected);
     }
 
     #[test]
-    fn what_a_server_encodes_is_what_the_client_decodes(
+    fn replies_round_trip(
         replies in vec(reply(), 1..12),
-        pieces in vec(1usize..900, 0..8),
+        chunk_sizes in vec(1usize..900, 0..8),
     ) {
         let mut bytes = BytesMut::new();
         for reply in &replies {
             reply.encode(&mut bytes);
         }
         let expected: Vec<_> = replies.into_iter().map(Ok).collect();
-        prop_assert_eq!(replies_of(&bytes, &pieces), expected);
+        prop_assert_eq!(decode_replies(&bytes, &chunk_sizes), expected);
     }
 }
 
 #[test]
-fn words_that_are_no_reply_are_reported_and_bounded() {
+fn malformed_replies_are_errors() {
     for line in [
         "",
         "HELLO",
@@ -157,19 +158,19 @@ fn words_that_are_no_reply_are_reported_and_bounded() {
         "TIMED_OUT 1",
         "OK -1",
     ] {
-        let replies = replies_of(format!("{line}\r\n").as_bytes(), &[]);
+        let replies = decode_replies(format!("{line}\r\n").as_bytes(), &[]);
         assert!(matches!(replies[..], [Err(_)]), "{line:?} gave {replies:?}");
     }
     assert!(
-        matches!(replies_of(b"OK 1\r\nabc", &[])[..], [Err(_)]),
+        matches!(decode_replies(b"OK 1\r\nabc", &[])[..], [Err(_)]),
         "a body without its CRLF"
     );
     assert!(
-        matches!(replies_of(b"DELETED\n", &[])[..], [Err(_)]),
+        matches!(decode_replies(b"DELETED\n", &[])[..], [Err(_)]),
         "a bare LF"
     );
     assert!(
-        matches!(replies_of(&[b'x'; 600], &[])[..], [Err(_)]),
-        "a line without end"
+        matches!(decode_replies(&[b'x'; 600], &[])[..], [Err(_)]),
+        "an overlong line"
     );
 }

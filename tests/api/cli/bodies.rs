@@ -23,12 +23,12 @@ fn send_all(shell: &Shell) {
     for (flag, body, _) in BODIES {
         shell
             .run(&format!("queues send q{flag}"), body)
-            .has(0, "msg_");
+            .expect_exit(0, "msg_");
     }
 }
 
 /// What `trellis worker` passes to its command, with a bar after each body.
-fn work(shell: &Shell, count: usize) -> Vec<u8> {
+fn run_worker(shell: &Shell, count: usize) -> Vec<u8> {
     let mut worker = shell.start("worker --queue q --exec cat>>got;printf\t'|'>>got", "");
     wait_for("processed messages", || {
         let stats = shell.get("q/stats");
@@ -36,7 +36,10 @@ fn work(shell: &Shell, count: usize) -> Vec<u8> {
             .then_some(())
             .ok_or(stats)
     });
-    worker.kill().and_then(|()| worker.wait()).expect("it ran");
+    worker
+        .kill()
+        .and_then(|()| worker.wait())
+        .expect("the process was running");
     fs::read(shell.path("got")).expect("the output")
 }
 
@@ -46,14 +49,17 @@ fn a_worker_gets_exact_bodies() {
     shell.ok("queues create q");
     send_all(&shell);
     assert_eq!(
-        work(&shell, BODIES.len()),
+        run_worker(&shell, BODIES.len()),
         BODIES.map(|(_, body, _)| [body, b"|"].concat()).concat()
     );
 }
 
 #[test]
 fn a_webhook_gets_exact_bodies() {
-    let (shell, receiver) = (Shell::new(), Receiver::start(|_| Reaction::Answer(200, "")));
+    let (shell, receiver) = (
+        Shell::new(),
+        Receiver::start(|_| Reaction::Respond(200, "")),
+    );
     shell.ok("queues create q");
     shell.ok(&format!(
         "webhooks set q --concurrency 1 --url {}",
@@ -61,16 +67,20 @@ fn a_webhook_gets_exact_bodies() {
     ));
     send_all(&shell);
     wait_for("the same bodies", || {
-        let seen: Vec<_> = receiver.seen().into_iter().map(|it| it.body).collect();
-        (seen == BODIES.map(|(_, body, _)| body))
+        let received: Vec<_> = receiver
+            .deliveries()
+            .into_iter()
+            .map(|delivery| delivery.body)
+            .collect();
+        (received == BODIES.map(|(_, body, _)| body))
             .then_some(())
-            .ok_or(seen)
+            .ok_or(received)
     });
 }
 
 #[test]
 fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
-    let shell = Shell::of(&binary(), 2);
+    let shell = Shell::with_server(&binary(), 2);
     shell.ok("tubes place q --group 1");
     shell.ok("queues create q --processing-timeout 1h");
     let assert_exact = |page: Value| {
@@ -78,7 +88,7 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
             .as_array()
             .expect("messages")
             .iter()
-            .map(|it| it["body_base64"].clone());
+            .map(|message| message["body_base64"].clone());
         assert_eq!(
             bodies.collect::<Vec<_>>(),
             BODIES.map(|(.., base64)| base64)
@@ -96,11 +106,11 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
     assert_eq!(
         shell
             .api()
-            .fails("POST", "/queues/q/pull?encoding=hex", json!({}))
+            .expect_error("POST", "/queues/q/pull?encoding=hex", json!({}))
             .0,
         400
     );
-    assert_exact(shell.api().does(
+    assert_exact(shell.api().expect_ok(
         "POST",
         "/queues/q/pull?encoding=base64",
         json!({ "max": 9 }),
@@ -108,7 +118,7 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
 
     send_all(&shell);
     let address = shell.cluster.api_address(0);
-    let stream = TcpStream::connect(address).expect("it listens");
+    let stream = TcpStream::connect(address).expect("the server is listening");
     stream
         .set_read_timeout(Some(Duration::from_secs(30)))
         .expect("a socket");
@@ -127,21 +137,21 @@ fn http_and_websocket_clients_can_ask_for_exact_bodies_from_any_group() {
 
 #[test]
 fn release_1a58b01_serves_send_and_worker() {
-    let shell = Shell::of(&Release::V0_2.program(), 1);
+    let shell = Shell::with_server(&Release::V0_2.binary(), 1);
     shell.ok("queues create q");
-    shell.run("queues send q", "1\n").has(0, "msg_1");
-    assert_eq!(work(&shell, 1), b"1\n|");
+    shell.run("queues send q", "1\n").expect_exit(0, "msg_1");
+    assert_eq!(run_worker(&shell, 1), b"1\n|");
 }
 
 #[test]
 fn release_1f0abf3_serves_send_and_worker() {
-    let shell = Shell::old();
+    let shell = Shell::old_release();
     shell.ok("queues create q");
     shell
         .run("queues send q", "1\n")
-        .has(0, "removes whitespace");
+        .expect_exit(0, "removes whitespace");
     shell
         .run("queues send q --raw", "text")
-        .has(1, "does not support --raw");
-    assert_eq!(work(&shell, 1), b"1|");
+        .expect_exit(1, "does not support --raw");
+    assert_eq!(run_worker(&shell, 1), b"1|");
 }

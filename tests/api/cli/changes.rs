@@ -17,16 +17,16 @@ fn a_retention_that_discards_messages_counts_them_and_asks_on_a_terminal() {
 
 #[test]
 fn release_1f0abf3_counts_what_a_retention_discards() {
-    check_retention_prompt(&Shell::old());
+    check_retention_prompt(&Shell::old_release());
 }
 
 #[test]
-fn a_shorter_history_and_dropping_ask_on_a_terminal_too() {
+fn shortening_the_history_or_switching_to_drop_asks_for_confirmation() {
     let shell = Shell::new();
     shell.ok("queues create q --history 1d --exhausted bury");
     shell
         .run("queues send q --lines", numbers(3))
-        .has(0, "sent: 3");
+        .expect_exit(0, "sent: 3");
     shell.ok("queues purge q --yes");
     let before = shell.get("q")["settings"].take();
     let project = "[[queues.consumers]]\nqueue = 'q'\nhistory = '30s'";
@@ -38,8 +38,8 @@ fn a_shorter_history_and_dropping_ask_on_a_terminal_too() {
         ("queues set q --exhausted drop", "discarded instead of kept"),
     ] {
         on_terminal(&shell, line, "n\n")
-            .has(1, warning)
-            .has(1, "[y/N]");
+            .expect_exit(1, warning)
+            .expect_exit(1, "[y/N]");
         assert_eq!(shell.get("q")["settings"], before);
     }
     assert_eq!(shell.ok("queues set q --history 1h").err, "");
@@ -49,23 +49,23 @@ fn on_terminal(shell: &Shell, line: &str, reply: &str) -> Outcome {
     let line = format!("{} {line}", binary().display());
     let mut script = shell.command(Path::new("script"), reply.as_bytes());
     let child = script.args(["-qec", &line, "/dev/null"]).spawn();
-    Outcome::of(child.expect("script(1)"))
+    Outcome::wait_for(child.expect("script(1)"))
 }
 
 fn check_retention_prompt(shell: &Shell) {
     shell.ok("queues create q");
     shell
         .run("queues send q --lines", numbers(50))
-        .has(0, "sent: 50");
+        .expect_exit(0, "sent: 50");
     assert_eq!(shell.ok("queues set q --retention 1d").err, "");
     shell
         .ok("queues set q --retention 59 --dry-run")
-        .has(0, "50 messages within a minute");
+        .expect_exit(0, "50 messages within a minute");
     wait_for("old messages", || {
-        let seen = shell
+        let preview = shell
             .ok("queues set q --retention 1 --dry-run --json")
             .json();
-        (seen["discards"] == 50).then_some(()).ok_or(seen)
+        (preview["discards"] == 50).then_some(()).ok_or(preview)
     });
     fs::write(
         shell.path("q.toml"),
@@ -74,35 +74,38 @@ fn check_retention_prompt(shell: &Shell) {
     .expect("a file");
     for line in ["queues set q --retention 1", "apply -f q.toml"] {
         on_terminal(shell, line, "n\n")
-            .has(1, "50 messages")
-            .has(1, "[y/N]");
+            .expect_exit(1, "50 messages")
+            .expect_exit(1, "[y/N]");
         assert_eq!(shell.get("q")["settings"]["retention_s"], 86_400);
     }
-    on_terminal(shell, "queues set q --retention 59", "y\n").has(0, "retention_s 86400 -> 59");
+    on_terminal(shell, "queues set q --retention 59", "y\n")
+        .expect_exit(0, "retention_s 86400 -> 59");
     shell
         .ok("apply -f q.toml")
-        .has(0, "50 messages")
-        .has(0, "1 changed");
+        .expect_exit(0, "50 messages")
+        .expect_exit(0, "1 changed");
 }
 
 #[test]
 fn release_1f0abf3_is_unchanged_by_refusals_and_dry_runs() {
-    let shell = Shell::old();
+    let shell = Shell::old_release();
     shell.ok("queues set q --dead-letter-queue dead --create-dead-letter-queue");
     shell.ok("queues send dead 1");
     shell
         .ok("queues purge dead msg_1 msg_1 msg_9 --dry-run")
-        .has(0, "would delete 1 message");
-    shell.run("queues delete dead --yes", "").has(1, "in_use");
+        .expect_exit(0, "would delete 1 message");
+    shell
+        .run("queues delete dead --yes", "")
+        .expect_exit(1, "in_use");
     assert_eq!(shell.get("dead")["ready"], 1);
     let file = "[[queue]]\nname = 'a'\n[[queues.consumers]]\nqueue = 'q'\nmax_retries = 5000";
-    shell.run("apply -f -", file).has(1, "max_retries");
+    shell.run("apply -f -", file).expect_exit(1, "max_retries");
     assert_eq!(shell.get("a")["code"], "queue_not_found");
 }
 
 #[test]
 fn a_pattern_that_spans_groups_is_refused_as_a_whole() {
-    let shell = Shell::of(&binary(), 2);
+    let shell = Shell::with_server(&binary(), 2);
     shell.ok("tubes place q2 --group 1");
     shell.ok("queues create q1");
     shell.ok("queues create q2");
@@ -111,7 +114,7 @@ fn a_pattern_that_spans_groups_is_refused_as_a_whole() {
             "queues set q* --yes --dead-letter-queue dead --create-dead-letter-queue",
             "",
         )
-        .has(1, "contradiction");
+        .expect_exit(1, "contradiction");
     assert_eq!(shell.get("dead")["code"], "queue_not_found");
     assert_eq!(
         shell.get("q1")["settings"]["dead_letter_queue"],
@@ -133,21 +136,21 @@ fn an_interrupted_send_accounts_for_every_line() {
     };
     let stopped = send(Fault::Signal);
     let sent = shell.get("q")["ready"].as_u64().expect("a count");
-    stopped.has(
+    stopped.expect_exit(
         75,
         &format!(
             "sent {sent} of 50000 messages; nothing was sent from line {} on",
             sent + 1
         ),
     );
-    send(Fault::LostResponse).has(
+    send(Fault::LostResponse).expect_exit(
         69,
         "sent 100 of 50000 messages; lines 101 to 200 may or may not",
     );
     shell.ok("queues create small --max-bytes 2");
     shell
         .run("queues send small --lines", "1\n\n333\n4\n5\n")
-        .has(
+        .expect_exit(
             1,
             "sent 2 of 4 messages; nothing was sent from line 3 on, except line 4: queue_full",
         );
@@ -155,7 +158,10 @@ fn an_interrupted_send_accounts_for_every_line() {
 
 #[test]
 fn an_interrupted_apply_reports_its_changes_and_secrets_and_can_be_continued() {
-    let (shell, receiver) = (Shell::new(), Receiver::start(|_| Reaction::Answer(200, "")));
+    let (shell, receiver) = (
+        Shell::new(),
+        Receiver::start(|_| Reaction::Respond(200, "")),
+    );
     let mut file = format!(
         "[[queues.consumers]]\nqueue = 'a'\nurl = '{}'\n",
         receiver.url()
@@ -163,55 +169,58 @@ fn an_interrupted_apply_reports_its_changes_and_secrets_and_can_be_continued() {
     file.extend((100..200).map(|number| format!("[[queue]]\nname = 'q{number}'\n")));
     let apply = |fault| shell.interrupt("apply -f - --json", &file, (1, "PUT /v1/queues/q"), fault);
     apply(Fault::LostResponse)
-        .has(69, "after 1 of 101 changes")
-        .has(69, "q100: the change may or may not")
-        .has(69, "whsec_");
-    let report = apply(Fault::Signal).has(75, "interrupted").json();
+        .expect_exit(69, "after 1 of 101 changes")
+        .expect_exit(69, "q100: the change may or may not")
+        .expect_exit(69, "whsec_");
+    let report = apply(Fault::Signal).expect_exit(75, "interrupted").json();
     let done = report["queues"].as_array().expect("queues").len();
     shell
         .run("apply -f -", &file)
-        .has(0, &format!("{} changed, {done} unchanged", 101 - done));
+        .expect_exit(0, &format!("{} changed, {done} unchanged", 101 - done));
 }
 
 #[test]
 fn apply_can_reverse_a_dead_letter_chain_and_remove_a_field_from_a_body() {
     let shell = Shell::new();
-    let file = |of_a: &str, of_b: &str, body: &str| {
+    let file = |dead_letters_of_a: &str, dead_letters_of_b: &str, body: &str| {
         format!(
-            "[[queues.consumers]]\nqueue = 'a'\ndead_letter_queue = '{of_a}'\n\
-         [[queues.consumers]]\nqueue = 'b'\ndead_letter_queue = '{of_b}'\n\
+            "[[queues.consumers]]\nqueue = 'a'\ndead_letter_queue = '{dead_letters_of_a}'\n\
+         [[queues.consumers]]\nqueue = 'b'\ndead_letter_queue = '{dead_letters_of_b}'\n\
          [[schedules]]\nname = 's'\ncron = '@yearly'\nqueue = 'a'\nbody = {{ {body} }}"
         )
     };
     shell
         .run("apply -f -", file("", "a", "x = 1, y = 2"))
-        .has(0, "3 changed");
+        .expect_exit(0, "3 changed");
     shell
         .run("apply -f -", file("b", "", "x = 1"))
-        .has(0, "3 changed");
+        .expect_exit(0, "3 changed");
 }
 
 #[test]
 fn a_webhook_keeps_its_grace_period_and_concurrency_and_a_schedule_shows_its_error() {
-    let (shell, receiver) = (Shell::new(), Receiver::start(|_| Reaction::Answer(200, "")));
+    let (shell, receiver) = (
+        Shell::new(),
+        Receiver::start(|_| Reaction::Respond(200, "")),
+    );
     let url = receiver.url();
     shell.ok("queues create q");
     shell.ok(&format!("webhooks set q --url {url} --outage-grace 5m"));
     shell
         .ok(&format!("webhooks set q --url {url}"))
-        .has(0, "up to 5m");
+        .expect_exit(0, "up to 5m");
     let file = format!("[[queues.consumers]]\nqueue = 'q'\nurl = '{url}'\noutage_grace_s = 0");
-    shell.run("apply -f -", &file).has(0, "1 changed");
-    shell.run("apply -f -", &file).has(0, "0 changed");
+    shell.run("apply -f -", &file).expect_exit(0, "1 changed");
+    shell.run("apply -f -", &file).expect_exit(0, "0 changed");
     let queue = shell
         .api()
-        .does("PUT", "/queues/q", json!({ "max_retries": 8 }));
+        .expect_ok("PUT", "/queues/q", json!({ "max_retries": 8 }));
     assert_eq!(queue["settings"]["concurrency"], 10);
     assert_eq!(queue["consumer"]["outage_grace_s"], 0);
 
     shell.ok("schedules create s --cron @yearly --queue q");
     shell.ok("queues delete q");
-    shell.ok("schedules list").has(0, "error: ");
+    shell.ok("schedules list").expect_exit(0, "error: ");
 }
 
 #[test]
@@ -221,18 +230,18 @@ fn deleting_a_large_queue_reports_all_its_messages() {
 
 #[test]
 fn release_1f0abf3_reports_all_messages_of_a_large_deleted_queue() {
-    check_large_deletion(&Shell::old());
+    check_large_deletion(&Shell::old_release());
 }
 
 fn check_large_deletion(shell: &Shell) {
     shell.ok("queues create q");
     shell
         .run("queues send q --lines", numbers(11_000))
-        .has(0, "sent");
+        .expect_exit(0, "sent");
     shell.ok("queues pull q");
     shell
         .ok("queues delete q --yes")
-        .has(0, "deleted queue q and 11000 messages");
+        .expect_exit(0, "deleted queue q and 11000 messages");
     assert_eq!(shell.get("q")["code"], "queue_not_found");
 }
 

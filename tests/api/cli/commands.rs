@@ -16,22 +16,22 @@ use trellis_tests::{
 use super::{Shell, numbers};
 
 #[test]
-fn messages_move_and_patterns_pause() {
+fn messages_can_be_moved_and_queues_paused_by_pattern() {
     let shell = Shell::new();
     shell.ok("queues create a.1");
     shell.ok("queues create a.2");
     shell
         .run("queues send a.1 --lines", numbers(3))
-        .has(0, "sent");
+        .expect_exit(0, "sent");
     shell
         .run("queues move a.1 --to typo --yes", "")
-        .has(1, "queue_not_found");
+        .expect_exit(1, "queue_not_found");
     shell
         .ok("queues move a.1 --to a.2 msg_2")
-        .has(0, "moved: 1");
+        .expect_exit(0, "moved: 1");
     shell
         .ok("queues move a.1 --to a.2 --yes")
-        .has(0, "moved: 2");
+        .expect_exit(0, "moved: 2");
     assert_eq!(shell.get("a.2")["ready"], 3);
     let paused = || ["a.1", "a.2"].map(|name| shell.get(name)["pause_left_s"] != 0);
     shell.ok("queues pause a.*");
@@ -39,7 +39,9 @@ fn messages_move_and_patterns_pause() {
     shell.ok("queues resume a.*");
     assert_eq!(paused(), [false; 2]);
     let api = shell.cluster.api_address(0);
-    shell.ok(&format!("tubes list --api {api}")).has(0, "a.2");
+    shell
+        .ok(&format!("tubes list --api {api}"))
+        .expect_exit(0, "a.2");
 }
 
 #[test]
@@ -49,14 +51,14 @@ fn lines_from_an_open_pipe_are_sent_as_they_arrive() {
     let mut sender = shell.spawn("queues send q --lines");
     let mut pipe = sender.0.stdin.take().expect("a pipe");
     for (text, count) in [("1\n2\n3", 2), ("4\n", 3)] {
-        pipe.write_all(text.as_bytes()).expect("it reads");
+        pipe.write_all(text.as_bytes()).expect("the write succeeds");
         wait_for("the lines", || {
             let queue = shell.get("q");
             (queue["ready"] == count).then_some(()).ok_or(queue)
         });
     }
     assert_eq!(shell.get("q/messages")["messages"][2]["body"], 34);
-    pipe.write_all(b"oops\n").expect("it reads");
+    pipe.write_all(b"oops\n").expect("the write succeeds");
     let error = std::io::read_to_string(sender.0.stderr.take().expect("a pipe")).expect("text");
     assert!(
         error.contains("sent 3 messages; nothing was sent from line 4 on"),
@@ -66,7 +68,10 @@ fn lines_from_an_open_pipe_are_sent_as_they_arrive() {
 
 #[test]
 fn a_stopped_webhook_is_shown_with_its_url() {
-    let (shell, receiver) = (Shell::new(), Receiver::start(|_| Reaction::Answer(410, "")));
+    let (shell, receiver) = (
+        Shell::new(),
+        Receiver::start(|_| Reaction::Respond(410, "")),
+    );
     let url = receiver.url();
     shell.ok("queues create q");
     shell.ok("queues create plain");
@@ -83,12 +88,15 @@ fn a_stopped_webhook_is_shown_with_its_url() {
     });
     assert_eq!(webhooks.as_array().map(Vec::len), Some(1));
     assert_eq!(webhooks[0]["id_prefix"], "eu-");
-    shell.ok("webhooks list").has(0, &url).has(0, "stopped: ");
+    shell
+        .ok("webhooks list")
+        .expect_exit(0, &url)
+        .expect_exit(0, "stopped: ");
     shell
         .ok("queues stats q")
-        .has(0, &url)
-        .has(0, "stopped: ")
-        .has(0, "headers: x-key");
+        .expect_exit(0, &url)
+        .expect_exit(0, "stopped: ")
+        .expect_exit(0, "headers: x-key");
     shell.ok(&format!("webhooks set q --url {url} --no-headers"));
     assert!(shell.get("q")["consumer"]["headers"].is_null());
 }
@@ -99,20 +107,23 @@ fn tokens_are_listed_and_revoked_in_the_cluster_and_in_a_file() {
     for store in ["", " --file access.toml"] {
         let run = |line: &str| shell.run(&format!("token {line}{store}"), "");
         for name in ["ci", "twin", "twin"] {
-            run(&format!("create {name} --rights read --days 2")).has(0, "trl_");
+            run(&format!("create {name} --rights read --days 2")).expect_exit(0, "trl_");
         }
-        run("list").has(0, "ci");
-        run("revoke twin").has(1, "several tokens");
-        run("revoke ci").has(0, "revoked");
-        run("revoke ci").has(1, "no token");
+        run("list").expect_exit(0, "ci");
+        run("revoke twin").expect_exit(1, "several tokens");
+        run("revoke ci").expect_exit(0, "revoked");
+        run("revoke ci").expect_exit(1, "no token");
         let tokens = run("list --json").json()["tokens"].take();
         run(&format!(
             "revoke {}",
             tokens[0]["id"].as_str().expect("an ID")
         ))
-        .has(0, "revoked");
-        let left = run("list --json").json()["tokens"].take();
-        assert_eq!(left.as_array().expect("tokens")[..], [tokens[1].clone()]);
+        .expect_exit(0, "revoked");
+        let remaining = run("list --json").json()["tokens"].take();
+        assert_eq!(
+            remaining.as_array().expect("tokens")[..],
+            [tokens[1].clone()]
+        );
     }
     let file = fs::read_to_string(shell.path("access.toml")).expect("the file");
     assert_eq!(file.matches("sha256").count(), 1, "{file}");

@@ -89,13 +89,13 @@ fn commands_skip_nodes_that_are_down() {
     }
     shell
         .run(&format!("queues list --api {down}"), "")
-        .has(1, "502");
+        .expect_exit(1, "502");
     shell
         .run(&format!("tubes list --api {closed}"), "")
-        .has(69, "API port (--api)");
+        .expect_exit(69, "API port (--api)");
     shell
         .run(&format!("drain --addr {down},{admin}"), "")
-        .has(64, "one specific node");
+        .expect_exit(64, "one specific node");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_write_that_may_have_been_applied_is_repeated_only_with_a_key() {
         proxy.address,
         shell.cluster.api_address(0)
     );
-    shell.run(&send, "").has(1, "504");
+    shell.run(&send, "").expect_exit(1, "504");
     assert_eq!(shell.get("q")["ready"], 0);
     shell.ok(&format!("{send} --idempotency-key k"));
     assert_eq!(shell.get("q")["ready"], 1);

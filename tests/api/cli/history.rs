@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use trellis_testkit::admin::ask;
+use trellis_testkit::admin::http_request;
 use trellis_tests::{
     Client,
     receiver::{Reaction, Receiver},
@@ -36,13 +36,13 @@ impl Shell {
             let path = format!("/queues/{queue}");
             let pulled = self
                 .api()
-                .does("POST", &format!("{path}/pull"), json!({"max": 100}));
+                .expect_ok("POST", &format!("{path}/pull"), json!({"max": 100}));
             let leases = pluck(&pulled["messages"], "/lease_id");
             if leases == json!([]) {
                 return;
             }
             self.api()
-                .does("POST", &format!("{path}/settle"), json!({"ack": leases}));
+                .expect_ok("POST", &format!("{path}/settle"), json!({"ack": leases}));
         }
     }
 
@@ -59,21 +59,21 @@ impl Shell {
         })
     }
 
-    fn found(&self, arguments: &str) -> Value {
+    fn search_ids(&self, arguments: &str) -> Value {
         let found = self.ok(&format!("queues search {arguments} --json")).json();
         pluck(&found["messages"], "/id")
     }
 
     fn worker(&self, node: u16, queue: &str) -> Client {
         let tube = TubeName::parse(queue.as_bytes()).expect("a name");
-        Client::at_tube(self.cluster.address(node), &tube).expect("a connection")
+        Client::for_tube(self.cluster.address(node), &tube).expect("a connection")
     }
 }
 
 fn pluck(list: &Value, pointer: &str) -> Value {
     let items = list.as_array().expect("a list").iter();
     items
-        .map(|it| it.pointer(pointer).cloned().unwrap_or_default())
+        .map(|item| item.pointer(pointer).cloned().unwrap_or_default())
         .collect()
 }
 
@@ -90,9 +90,9 @@ fn a_job_of_an_unmodified_worker_can_be_found_shown_and_sent_again() {
     let (job, _) = worker.reserve(10).expect("a reply").expect("a job");
     shell
         .ok(&format!("queues show {job}"))
-        .has(0, "attempt 2: running");
+        .expect_exit(0, "attempt 2: running");
     worker
-        .demand(&Request::Delete(job), &Reply::Deleted)
+        .expect_reply(&Request::Delete(job), &Reply::Deleted)
         .expect("a reply");
     let other = shell.send(r#"orders '{"order": 4712}' --key bob"#);
 
@@ -105,14 +105,17 @@ fn a_job_of_an_unmodified_worker_can_be_found_shown_and_sent_again() {
         "--state finished",
     ] {
         assert_eq!(
-            shell.found(&format!("orders {filter}")),
+            shell.search_ids(&format!("orders {filter}")),
             json!([id]),
             "{filter}"
         );
     }
-    assert_eq!(shell.found(&format!("orders --id {id}")), json!([id]));
-    assert_eq!(shell.found("orders --text 471"), json!([other, id]));
-    assert_eq!(shell.found("orders --key ann --label order=1"), json!([]));
+    assert_eq!(shell.search_ids(&format!("orders --id {id}")), json!([id]));
+    assert_eq!(shell.search_ids("orders --text 471"), json!([other, id]));
+    assert_eq!(
+        shell.search_ids("orders --key ann --label order=1"),
+        json!([])
+    );
     let timeline = shell.timeline(&id);
     assert_eq!(
         pluck(&timeline["attempts"], "/outcome"),
@@ -125,8 +128,8 @@ fn a_job_of_an_unmodified_worker_can_be_found_shown_and_sent_again() {
     assert_eq!(timeline["attempts"][1]["worker"]["address"], "127.0.0.1");
     shell
         .ok(&format!("queues show {id}"))
-        .has(0, "was acknowledged in orders")
-        .has(0, "no stock");
+        .expect_exit(0, "was acknowledged in orders")
+        .expect_exit(0, "no stock");
 
     let resend = format!("queues resend orders {id} --idempotency-key once --json");
     let copy = shell.ok(&resend).json()["messages"][0]["id"].take();
@@ -138,11 +141,11 @@ fn a_job_of_an_unmodified_worker_can_be_found_shown_and_sent_again() {
     );
     shell
         .run(&format!("queues resend orders {other}"), "")
-        .has(1, "has not finished");
-    shell.ok("queues show orders").has(0, "history_s");
+        .expect_exit(1, "has not finished");
+    shell.ok("queues show orders").expect_exit(0, "history_s");
     shell
         .ok("queues set orders --history off --dry-run")
-        .has(0, "deletes the history");
+        .expect_exit(0, "deletes the history");
 }
 
 #[test]
@@ -153,7 +156,7 @@ fn each_response_of_a_webhook_receiver_is_kept() {
         let status = [500, 401, 422]
             .get(requests.fetch_add(1, Ordering::Relaxed))
             .copied();
-        Reaction::Answer(status.unwrap_or(202), "")
+        Reaction::Respond(status.unwrap_or(202), "")
     });
     shell.ok("queues create hooks --history 1h --retry-delay 0");
     shell.ok(&format!("webhooks set hooks --url {}", receiver.url()));
@@ -168,14 +171,14 @@ fn each_response_of_a_webhook_receiver_is_kept() {
 }
 
 #[test]
-fn what_is_not_kept_is_a_gap_and_only_an_unused_id_is_not_found() {
+fn a_message_without_history_is_a_gap_and_only_an_unused_id_is_not_found() {
     let shell = Shell::new();
     shell.ok("queues create q");
     let before = shell.send("q 1");
     shell.ack_all("q");
     shell
         .ok("queues search q --text 1")
-        .has(0, "keeps no history");
+        .expect_exit(0, "keeps no history");
     shell.ok("queues set q --history 1h --retention 1");
     let expired = shell.send("q 2");
     assert_eq!(
@@ -185,13 +188,13 @@ fn what_is_not_kept_is_a_gap_and_only_an_unused_id_is_not_found() {
     assert_eq!(shell.timeline(&before)["status"], "gap");
     shell
         .ok("queues search q --text 1")
-        .has(0, "complete since");
+        .expect_exit(0, "complete since");
     shell
         .run(&format!("queues resend q {before}"), "")
-        .has(1, "not_kept");
+        .expect_exit(1, "not_kept");
     shell
         .run("queues show msg_999", "")
-        .has(1, "message_not_found");
+        .expect_exit(1, "message_not_found");
     shell.ok("queues set q --history 1");
     wait_for("the expiry of the history", || {
         let timeline = shell.timeline(&expired);
@@ -199,7 +202,7 @@ fn what_is_not_kept_is_a_gap_and_only_an_unused_id_is_not_found() {
     });
     shell
         .ok("queues set q --history off")
-        .has(0, "history_s 1 -> none");
+        .expect_exit(0, "history_s 1 -> none");
 }
 
 #[test]
@@ -228,7 +231,7 @@ fn a_dead_letter_is_found_once_in_each_stage_of_its_life() {
     assert_eq!(pluck(&timeline["exits"], "/attempts"), json!([1, 2]));
     shell
         .ok(&format!("queues resend q {id}"))
-        .has(0, "sent again");
+        .expect_exit(0, "sent again");
 }
 
 #[test]
@@ -237,18 +240,18 @@ fn a_search_counts_the_messages_whose_body_it_could_not_read() {
     shell.ok("queues create q --history 1h --history-bytes 64KiB --max-retries 0");
     shell
         .run("queues send q --raw", "x".repeat(40_000))
-        .has(0, "msg_1");
+        .expect_exit(0, "msg_1");
     shell.ok(&format!("queues fail q {}", shell.lease("q")));
     shell
         .ok("queues search q --text x")
-        .has(0, "1 message could not be searched");
+        .expect_exit(0, "1 message could not be searched");
     assert_eq!(
         shell.get("q/search?reason=attempts")["messages"][0]["id"],
         "msg_1"
     );
     shell
         .run("queues resend q msg_1", "")
-        .has(1, "was not kept");
+        .expect_exit(1, "was not kept");
 }
 
 #[test]
@@ -258,11 +261,11 @@ fn pages_list_each_message_once() {
     shell.ok("queues create q --history 1h --history-bytes 100KiB");
     shell
         .run("queues send q --lines --label all=1", numbers(250))
-        .has(0, "sent: 250");
+        .expect_exit(0, "sent: 250");
     shell.ack_all("q");
     shell
         .run("queues send q --lines --label all=1", numbers(50))
-        .has(0, "sent: 50");
+        .expect_exit(0, "sent: 50");
     for filter in ["", "&label.all=1"] {
         let (mut ids, mut cursor) = (Vec::new(), String::new());
         loop {
@@ -272,7 +275,7 @@ fn pages_list_each_message_once() {
                     .as_array()
                     .expect("a page")
                     .iter()
-                    .map(|it| text(&it["id"])),
+                    .map(|message| text(&message["id"])),
             );
             let Some(next) = page["next"].as_str() else {
                 break;
@@ -302,23 +305,24 @@ fn pages_list_each_message_once() {
 
 #[test]
 fn history_and_workers_span_groups_and_respect_tokens() {
-    let shell = Shell::of(&binary(), 2);
+    let shell = Shell::with_server(&binary(), 2);
     let rule = r#"{"pattern":"far*","groups":[1]}"#;
     let admin = shell.cluster.admin_address(0);
-    let placed = ask(admin, "POST", "/v1/routing", rule, Duration::from_secs(30));
+    let placed = http_request(admin, "POST", "/v1/routing", rule, Duration::from_secs(30));
     assert_eq!(placed.expect("a response").status, 200);
     let token = json!({"name": "mailer", "rights": ["consume:far", "read:far"]});
     let token = format!(
         "Bearer {}",
-        text(&shell.api().does("POST", "/tokens", token)["token"])
+        text(&shell.api().expect_ok("POST", "/tokens", token)["token"])
     );
     let headers = [
         ("authorization", token.as_str()),
         ("x-forwarded-for", "192.0.2.1"),
         ("trellis-worker", "mailer-1"),
     ];
-    let as_mailer =
-        |method, path: &str| user(&shell.cluster, 0).ask_with(method, path, &headers, &Value::Null);
+    let as_mailer = |method, path: &str| {
+        user(&shell.cluster, 0).request_with_headers(method, path, &headers, &Value::Null)
+    };
     shell.ok("queues create far --history 1h --processing-timeout 10m");
     shell.ok("queues create near --history 1h");
     let (far, near) = (shell.send("far 1"), shell.send("near 1"));
@@ -345,11 +349,11 @@ fn history_and_workers_span_groups_and_respect_tokens() {
     );
     shell
         .ok("queues workers far")
-        .has(0, "mailer-1")
-        .has(0, &far);
+        .expect_exit(0, "mailer-1")
+        .expect_exit(0, &far);
     shell
         .ok(&format!("queues show {far}"))
-        .has(0, "mailer-1 at 127.0.0.1, token mailer");
+        .expect_exit(0, "mailer-1 at 127.0.0.1, token mailer");
 
     assert_eq!(
         pluck(&as_mailer("GET", "/workers").1["workers"], "/queues"),
@@ -382,14 +386,14 @@ fn wait_and_run_times_are_measured_per_queue_and_in_total() {
         shell.ok(&format!("queues create {queue}"));
         shell
             .run(&format!("queues send {queue} --lines"), numbers(3))
-            .has(0, "sent: 3");
+            .expect_exit(0, "sent: 3");
         shell.ack_all(queue);
     }
     shell.ok("queues delete deleted --yes");
     shell
         .ok("queues stats kept")
-        .has(0, "wait time: p50 ")
-        .has(0, "run time: p50 ");
+        .expect_exit(0, "wait time: p50 ")
+        .expect_exit(0, "run time: p50 ");
     assert_eq!(shell.get("kept/stats")["run"]["count"], 3);
     shell.wait_for_metrics(&[
         r#"messages_total{event="done"} 6"#,

@@ -22,7 +22,7 @@ fn import_line(source: &Shell, target: &Shell) -> String {
 }
 
 /// A queue with two dead letters, a key that is blocked by a retry, and a redriven message behind a newer one.
-fn ledger() -> Shell {
+fn ledger_fixture() -> Shell {
     let shell = Shell::new();
     shell.ok("queues create ledger --per-key-ordered --retry-delay 1h --dead-letter-queue failed --create-dead-letter-queue");
     for number in 1..=5 {
@@ -36,8 +36,8 @@ fn ledger() -> Shell {
         ("3.1", "dead"),
         ("4.1", "fail"),
     ] {
-        shell.ok("queues pull ledger").has(0, lease);
-        shell.api().does(
+        shell.ok("queues pull ledger").expect_exit(0, lease);
+        shell.api().expect_ok(
             "POST",
             "/queues/ledger/settle",
             json!({ end: [{ "lease_id": lease, "error": "declined" }] }),
@@ -50,7 +50,7 @@ fn ledger() -> Shell {
             "queues send ledger --raw --key k --priority 7",
             vec![0xff; 100_000],
         )
-        .has(0, "msg_6");
+        .expect_exit(0, "msg_6");
     shell
 }
 
@@ -70,11 +70,13 @@ fn contents(shell: &Shell, queue: &str) -> Value {
 
 #[test]
 fn queues_are_restored_with_settings_history_and_order_in_another_group() {
-    let (source, target) = (ledger(), Shell::of(&binary(), 2));
+    let (source, target) = (ledger_fixture(), Shell::with_server(&binary(), 2));
     source.ok("queues set failed --closed --max-messages 1");
     let import = import_line(&source, &target);
     target.ok("tubes place ledger --group 1");
-    target.run(&import, "").has(1, "nothing was imported");
+    target
+        .run(&import, "")
+        .expect_exit(1, "nothing was imported");
     assert_eq!(target.get("failed")["code"], "queue_not_found");
     target.ok("tubes place failed --group 1");
     source
@@ -82,7 +84,7 @@ fn queues_are_restored_with_settings_history_and_order_in_another_group() {
             &format!("{import} --api {}", source.cluster.api_address(0)),
             "",
         )
-        .has(1, "does not belong");
+        .expect_exit(1, "does not belong");
     // In the source's shell, TRELLIS_API names the wrong cluster.
     for queue in ["failed", "ledger"] {
         let report = source.ok(&format!("{import} --tube {queue} --json")).json();
@@ -101,12 +103,12 @@ fn queues_are_restored_with_settings_history_and_order_in_another_group() {
     );
     target
         .ok("queues redrive failed --yes")
-        .has(0, "returned: 2 messages\n");
+        .expect_exit(0, "returned: 2 messages\n");
 }
 
 #[test]
-fn a_purged_queue_keeps_its_settings_and_must_have_room() {
-    let shell = ledger();
+fn an_import_into_a_purged_queue_keeps_its_settings_and_checks_its_capacity() {
+    let shell = ledger_fixture();
     let before = contents(&shell, "ledger");
     let import = import_line(&shell, &shell) + " --tube ledger";
     shell.ok("queues purge ledger --state ready --yes");
@@ -114,23 +116,23 @@ fn a_purged_queue_keeps_its_settings_and_must_have_room() {
     shell.ok("queues set ledger --max-messages 3");
     shell
         .run(&import, "")
-        .has(1, "max_messages is 3, and the import needs 4");
+        .expect_exit(1, "max_messages is 3, and the import needs 4");
     shell.ok("queues set ledger --max-messages 4");
-    shell.ok(&import).has(0, "keeps max_messages 4");
+    shell.ok(&import).expect_exit(0, "keeps max_messages 4");
     assert_eq!(contents(&shell, "ledger")[1], before[1]);
 }
 
 #[test]
 fn release_1f0abf3_backup_keeps_ttr_burial_and_a_paused_webhook() {
-    let (source, target) = (Shell::old(), Shell::new());
-    let receiver = Receiver::start(|_| Reaction::Answer(200, ""));
+    let (source, target) = (Shell::old_release(), Shell::new());
+    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
     source.ok("queues create q --max-retries 0 --exhausted bury");
     source.ok("queues send q 1 --key k");
     source.ok("queues pull q");
     source.ok("queues fail q 1.1 --error broken");
     let tube = TubeName::parse(b"q").expect("a name");
-    Client::at_tube(source.cluster.address(0), &tube)
-        .and_then(|mut it| it.put("text", 0))
+    Client::for_tube(source.cluster.address(0), &tube)
+        .and_then(|mut client| client.put("text", 0))
         .expect("a put");
     source.ok("queues create hook");
     source.ok("queues pause hook --for 1h");
@@ -144,7 +146,7 @@ fn release_1f0abf3_backup_keeps_ttr_burial_and_a_paused_webhook() {
 
     target
         .ok(&import_line(&source, &target))
-        .has(0, "hook is paused");
+        .expect_exit(0, "hook is paused");
     assert_eq!(contents(&target, "q"), contents(&source, "q"));
     let pulled = target.ok("queues pull q --json").json();
     assert!(
@@ -153,15 +155,15 @@ fn release_1f0abf3_backup_keeps_ttr_burial_and_a_paused_webhook() {
     );
     assert!(target.get("hook")["pause_left_s"].as_u64() > Some(3_600));
     target.ok("queues resume hook");
-    let delivery = wait_for("delivery", || receiver.seen().pop().ok_or(()));
+    let delivery = wait_for("delivery", || receiver.deliveries().pop().ok_or(()));
     let signer = standardwebhooks::Webhook::new(&text(&set["secret"])).expect("a secret");
-    let at = delivery
+    let timestamp = delivery
         .header("webhook-timestamp")
         .parse()
         .expect("a time");
     assert_eq!(
         signer
-            .sign(delivery.header("webhook-id"), at, b"1")
+            .sign(delivery.header("webhook-id"), timestamp, b"1")
             .expect("a signature"),
         delivery.header("webhook-signature")
     );
@@ -170,7 +172,7 @@ fn release_1f0abf3_backup_keeps_ttr_burial_and_a_paused_webhook() {
 #[test]
 fn an_imported_webhook_keeps_its_headers_and_id_prefix() {
     let (source, target) = (Shell::new(), Shell::new());
-    let receiver = Receiver::start(|_| Reaction::Answer(200, ""));
+    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
     source.ok("queues create hook");
     source.ok(&format!(
         "webhooks set hook --url {} --header X-Tenant:a --id-prefix eu-",
@@ -179,14 +181,14 @@ fn an_imported_webhook_keeps_its_headers_and_id_prefix() {
     target.ok(&import_line(&source, &target));
     target.ok("queues resume hook");
     target.ok("queues send hook 1");
-    let delivery = wait_for("delivery", || receiver.seen().pop().ok_or(()));
+    let delivery = wait_for("delivery", || receiver.deliveries().pop().ok_or(()));
     assert_eq!(delivery.header("x-tenant"), "a");
     assert!(delivery.header("webhook-id").starts_with("eu-msg_"));
 }
 
 #[test]
 fn release_1f0abf3_and_other_targets_that_cannot_hold_a_queue_say_what_is_lost() {
-    let (source, old) = (ledger(), Shell::old());
+    let (source, old) = (ledger_fixture(), Shell::old_release());
     let import = import_line(&source, &old);
     for line in [
         &format!("{import} --dry-run"),
@@ -197,9 +199,9 @@ fn release_1f0abf3_and_other_targets_that_cannot_hold_a_queue_say_what_is_lost()
     ] {
         source
             .ok(&format!("{line} --tube failed"))
-            .has(0, "queue settings")
-            .has(0, "dead-letter origins of 2 messages")
-            .has(0, "labels of 2");
+            .expect_exit(0, "queue settings")
+            .expect_exit(0, "dead-letter origins of 2 messages")
+            .expect_exit(0, "labels of 2");
     }
     assert_eq!(old.get("failed")["ready"], 4);
 }
@@ -210,14 +212,14 @@ fn an_interrupted_import_says_what_it_did_and_continues_without_duplicates() {
     source.ok("queues create q --max-messages 9000");
     source
         .run("queues send q --lines", numbers(5_000))
-        .has(0, "sent");
+        .expect_exit(0, "sent");
     let import = import_line(&source, &target) + " --progress progress --json";
     let run = |fault| target.interrupt(&import, "", (3, "POST /v1/queues/q/import"), fault);
-    let report = run(Fault::Signal).has(75, "interrupted").json();
+    let report = run(Fault::Signal).expect_exit(75, "interrupted").json();
     assert_eq!(report["moved"], target.get("q")["ready"]);
     assert_eq!(report["unfinished"], json!(["q"]));
     assert_eq!(
-        run(Fault::LostResponse).has(0, "").json()["doubled"],
+        run(Fault::LostResponse).expect_exit(0, "").json()["doubled"],
         json!([])
     );
     assert_eq!(target.get("q")["ready"], 5_000);
@@ -228,19 +230,19 @@ fn an_interrupted_import_says_what_it_did_and_continues_without_duplicates() {
 fn the_import_route_checks_permissions_and_every_message_first() {
     let shell = Shell::new();
     shell.ok("queues create q");
-    let import = |right: &str, mut message: Value| {
-        let made = shell.api().does(
+    let import = |permission: &str, mut message: Value| {
+        let created = shell.api().expect_ok(
             "POST",
             "/tokens",
-            json!({ "name": "test", "rights": [right] }),
+            json!({ "name": "test", "rights": [permission] }),
         );
-        let bearer = format!("Bearer {}", text(&made["token"]));
+        let bearer = format!("Bearer {}", text(&created["token"]));
         message["body_base64"] = text(&message["body_base64"]).into();
         let request = json!({ "messages": [{ "body_base64": "" }, message] });
         text(
             &shell
                 .api()
-                .ask_with(
+                .request_with_headers(
                     "POST",
                     "/queues/q/import",
                     &[("Authorization", &bearer), ("Via", "proxy")],
@@ -275,10 +277,10 @@ fn the_import_route_checks_permissions_and_every_message_first() {
 #[test]
 fn limited_tokens_can_plan_and_never_import_into_another_cluster() {
     let drill = Shell::new();
-    let token = |name: &str, right: &str| {
+    let token = |name: &str, permission: &str| {
         drill
             .ok(&format!(
-                "token create {name} --rights {right} --file access.toml"
+                "token create {name} --rights {permission} --file access.toml"
             ))
             .out
     };
@@ -288,16 +290,17 @@ fn limited_tokens_can_plan_and_never_import_into_another_cluster() {
         ("TRELLIS_API_AUTH", "all"),
         ("TRELLIS_ADMIN_ACCESS", &access),
     ];
-    let production = super::Cluster::start_in(&super::binary(), 1, &settings).expect("a cluster");
+    let production =
+        super::Cluster::start_with_env(&super::binary(), 1, &settings).expect("a cluster");
     let run = |token: &str, line: &str| {
         let mut command = drill.command(&super::binary(), b"");
         command
             .env("TRELLIS_API", production.api_address(0).to_string())
             .env("TRELLIS_TOKEN", token.trim())
             .args(line.split(' '));
-        super::Outcome::of(command.spawn().expect("it starts"))
+        super::Outcome::wait_for(command.spawn().expect("it starts"))
     };
-    run(&reader, "queues set q --max-retries 9 --dry-run").has(0, "not validated");
+    run(&reader, "queues set q --max-retries 9 --dry-run").expect_exit(0, "not validated");
     for line in ["queues create q", "queues send q 1", "backup save saved"] {
         drill.ok(line);
     }
@@ -307,8 +310,8 @@ fn limited_tokens_can_plan_and_never_import_into_another_cluster() {
     );
     drill
         .run(&import.replace("--tube q ", ""), "")
-        .has(1, "absent");
-    run(&owner, &import).has(0, "absent");
+        .expect_exit(1, "absent");
+    run(&owner, &import).expect_exit(0, "absent");
     assert_eq!(drill.get("q")["ready"], 2);
 }
 
@@ -318,7 +321,7 @@ fn delayed_messages_of_a_key_become_due_in_order() {
     source.ok("queues create q --per-key-ordered");
     source
         .run("queues send q --lines --key k --delay 1h", numbers(2_500))
-        .has(0, "sent");
+        .expect_exit(0, "sent");
     target.ok(&import_line(&source, &target));
     // This list is sorted by due time.
     let (mut bodies, mut cursor) = (Vec::new(), Some(String::new()));
@@ -328,7 +331,7 @@ fn delayed_messages_of_a_key_become_due_in_order() {
         bodies.extend(
             messages
                 .iter()
-                .map(|it| it["body"].as_u64().expect("a number")),
+                .map(|message| message["body"].as_u64().expect("a number")),
         );
         cursor = page["next"].as_str().map(|next| format!("&cursor={next}"));
     }

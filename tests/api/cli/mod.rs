@@ -1,5 +1,6 @@
 //! The command line against real nodes: interruptions, confirmations, exact bodies, and restoring single queues.
 
+mod aliases;
 mod bodies;
 mod changes;
 mod commands;
@@ -9,7 +10,6 @@ mod import;
 mod on_call;
 mod project;
 mod proxy;
-mod spellings;
 mod tls;
 mod worker;
 
@@ -21,7 +21,7 @@ use std::{
 
 use serde_json::Value;
 use tempfile::TempDir;
-use trellis_testkit::process::{Cluster, temporary_folder, trellis_binary, without_settings};
+use trellis_testkit::process::{Cluster, clean_command, temporary_dir, trellis_binary};
 use trellis_tests::{
     Release,
     user::{User, user},
@@ -41,7 +41,7 @@ struct Outcome {
 }
 
 impl Outcome {
-    fn of(child: Child) -> Self {
+    fn wait_for(child: Child) -> Self {
         let output = child.wait_with_output().expect("it ends");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Self {
@@ -52,7 +52,7 @@ impl Outcome {
     }
 
     #[track_caller]
-    fn has(self, code: i32, text: &str) -> Self {
+    fn expect_exit(self, code: i32, text: &str) -> Self {
         assert!(
             self.code == Some(code) && (self.out.contains(text) || self.err.contains(text)),
             "expected {code} and {text:?}: {self:?}"
@@ -66,9 +66,9 @@ impl Outcome {
 }
 
 /// A process that is killed when the test ends.
-struct Running(Child);
+struct ChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
@@ -80,22 +80,23 @@ fn binary() -> PathBuf {
 
 impl Shell {
     fn new() -> Self {
-        Self::of(&binary(), 1)
+        Self::with_server(&binary(), 1)
     }
 
     /// With a node of release 0.1.0, which lacks many routes that the CLI uses.
-    fn old() -> Self {
-        Self::of(&Release::V0_1.program(), 1)
+    fn old_release() -> Self {
+        Self::with_server(&Release::V0_1.binary(), 1)
     }
 
-    fn of(server: &Path, groups: u16) -> Self {
+    fn with_server(server: &Path, groups: u16) -> Self {
         let settings = [
             ("TRELLIS_PUSH_ALLOW", "127.0.0.0/8"),
             ("TRELLIS_API_AUTH", "remote"),
         ];
         Self {
-            cluster: Cluster::start_groups_in(server, (groups, 1), &settings).expect("a cluster"),
-            directory: temporary_folder().expect("a directory"),
+            cluster: Cluster::start_groups_with_env(server, (groups, 1), &settings)
+                .expect("a cluster"),
+            directory: temporary_dir().expect("a directory"),
         }
     }
 
@@ -105,7 +106,7 @@ impl Shell {
 
     fn command(&self, program: &Path, input: &[u8]) -> Command {
         fs::write(self.path("input"), input).expect("a file");
-        let mut command = without_settings(program);
+        let mut command = clean_command(program);
         command
             .env("TRELLIS_API", self.cluster.api_address(0).to_string())
             .env("TRELLIS_ADDR", self.cluster.admin_address(0).to_string())
@@ -128,19 +129,19 @@ impl Shell {
     }
 
     fn run(&self, line: &str, input: impl AsRef<[u8]>) -> Outcome {
-        Outcome::of(self.start(line, input))
+        Outcome::wait_for(self.start(line, input))
     }
 
     /// Starts a line that is split as a shell would. Its standard input is a pipe.
-    fn spawn(&self, line: &str) -> Running {
+    fn spawn(&self, line: &str) -> ChildGuard {
         let mut command = self.command(&binary(), b"");
         command.args(shlex::split(line).expect("balanced quotes"));
-        Running(command.stdin(Stdio::piped()).spawn().expect("it starts"))
+        ChildGuard(command.stdin(Stdio::piped()).spawn().expect("it starts"))
     }
 
     #[track_caller]
     fn ok(&self, line: &str) -> Outcome {
-        self.run(line, "").has(0, "")
+        self.run(line, "").expect_exit(0, "")
     }
 
     fn api(&self) -> User<'_> {
@@ -150,7 +151,7 @@ impl Shell {
     /// `GET /v1/queues/PATH`, successful or not.
     fn get(&self, path: &str) -> Value {
         self.api()
-            .ask("GET", &format!("/queues/{path}"), &Value::Null)
+            .request("GET", &format!("/queues/{path}"), &Value::Null)
             .1
     }
 }

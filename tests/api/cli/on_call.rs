@@ -26,7 +26,7 @@ impl Shell {
     /// Fails the ready messages of a queue, each with the error for its body.
     fn fail_all(&self, queue: &str, error: impl Fn(u64) -> String) {
         loop {
-            let pulled = self.api().does(
+            let pulled = self.api().expect_ok(
                 "POST",
                 &format!("/queues/{queue}/pull"),
                 json!({"max": 100}),
@@ -35,9 +35,9 @@ impl Shell {
             if messages.is_empty() {
                 return;
             }
-            let fail = |it: &Value| json!({"lease_id": it["lease_id"], "error": error(it["body"].as_u64().expect("a number"))});
+            let fail = |message: &Value| json!({"lease_id": message["lease_id"], "error": error(message["body"].as_u64().expect("a number"))});
             let fail: Vec<_> = messages.iter().map(fail).collect();
-            self.api().does(
+            self.api().expect_ok(
                 "POST",
                 &format!("/queues/{queue}/settle"),
                 json!({ "fail": fail }),
@@ -52,7 +52,7 @@ impl Shell {
             let is_shown = |line: &&str| {
                 metrics
                     .lines()
-                    .any(|it| it.strip_prefix("trellis_") == Some(line))
+                    .any(|metric| metric.strip_prefix("trellis_") == Some(line))
             };
             expected.iter().all(is_shown).then_some(()).ok_or(metrics)
         });
@@ -89,7 +89,7 @@ fn each_reason_for_a_stopped_queue_has_a_status() {
                 &format!("queues send {queue} --lines --key ann"),
                 numbers(2),
             )
-            .has(0, "sent: 2");
+            .expect_exit(0, "sent: 2");
     }
     shell.ok("queues pause paused");
     shell.ok("queues set closed --closed");
@@ -123,28 +123,35 @@ fn each_reason_for_a_stopped_queue_has_a_status() {
         "queues fail fifo {} --error timeout",
         text(&first["lease_id"])
     ));
-    shell.ok("queues stats fifo").has(
+    shell.ok("queues stats fifo").expect_exit(
         0,
         &format!("behind {id}, which failed (timeout) and is retried in"),
     );
-    let troubled = ["fifo", "full", "paused", "unstaffed"];
+    let needing_attention = ["fifo", "full", "paused", "unstaffed"];
     wait_for("the queues that need attention", || {
         let page = shell
             .api()
-            .does("GET", "/queues?needs_attention=true", Value::Null);
+            .expect_ok("GET", "/queues?needs_attention=true", Value::Null);
         let names = page["queues"]
             .as_array()
             .expect("queues")
             .iter()
-            .map(|it| &it["name"]);
-        names.eq(&troubled).then_some(()).ok_or(page.clone())
+            .map(|entry| &entry["name"]);
+        names
+            .eq(&needing_attention)
+            .then_some(())
+            .ok_or(page.clone())
     });
     let list = shell.ok("queues list").out;
     let names = list
         .lines()
         .skip(1)
         .filter_map(|line| line.split(' ').next());
-    assert_eq!(names.take(4).collect::<Vec<_>>(), troubled, "{list}");
+    assert_eq!(
+        names.take(4).collect::<Vec<_>>(),
+        needing_attention,
+        "{list}"
+    );
     shell.wait_for_metrics(&[
         "queues{status=\"blocked_by_key\"} 1",
         "queues{status=\"receiver_failing\"} 0",
@@ -152,10 +159,10 @@ fn each_reason_for_a_stopped_queue_has_a_status() {
 }
 
 #[test]
-fn a_webhook_that_fails_stops_or_is_paused_says_so() {
+fn a_failing_stopped_or_paused_webhook_has_a_status() {
     let shell = Shell::new();
     for (queue, status) in [("down", 503), ("gone", 410)] {
-        let receiver = Receiver::start(move |_| Reaction::Answer(status, ""));
+        let receiver = Receiver::start(move |_| Reaction::Respond(status, ""));
         shell.ok(&format!("queues create {queue}"));
         shell.ok(&format!("webhooks set {queue} --url {}", receiver.url()));
         shell.ok(&format!("queues send {queue} 1"));
@@ -184,7 +191,7 @@ fn a_webhook_that_fails_stops_or_is_paused_says_so() {
     shell.wait_for_metrics(&["outgoing_paused 1"]);
     shell.ok("outgoing resume");
 
-    let receiver = Receiver::start(|_| Reaction::Answer(500, ""));
+    let receiver = Receiver::start(|_| Reaction::Respond(500, ""));
     shell.ok("queues create lossy --max-retries 0");
     shell.ok(&format!("webhooks set lossy --url {}", receiver.url()));
     shell.ok("queues send lossy 1");
@@ -196,15 +203,15 @@ fn a_webhook_that_fails_stops_or_is_paused_says_so() {
 }
 
 #[test]
-fn dead_letters_are_counted_by_source_and_cause_and_handled_by_group() {
+fn dead_letters_are_counted_and_handled_by_source_and_cause() {
     // The queues are in the other group.
-    let shell = Shell::of(&binary(), 2);
+    let shell = Shell::with_server(&binary(), 2);
     shell.ok("tubes place * --group 1");
     shell.ok("queues create orders --max-retries 0 --dead-letter-queue failed --create-dead-letter-queue");
     shell.ok("queues create held");
     shell
         .run("queues send orders --lines", numbers(1_500))
-        .has(0, "sent: 1500");
+        .expect_exit(0, "sent: 1500");
     shell.fail_all("orders", |number| match number % 5 {
         0 | 1 => format!("order {number} not found"),
         2 => format!("HTTP 503: request req_{number}"),
@@ -214,7 +221,9 @@ fn dead_letters_are_counted_by_source_and_cause_and_handled_by_group() {
     let causes = |line: &str| -> Value {
         let found = shell.ok(line).json();
         let causes = found["causes"].as_array().expect("causes").iter();
-        causes.map(|it| json!([it["cause"], it["count"]])).collect()
+        causes
+            .map(|cause| json!([cause["cause"], cause["count"]]))
+            .collect()
     };
     let all = json!([
         ["order # not found", 600],
@@ -227,35 +236,35 @@ fn dead_letters_are_counted_by_source_and_cause_and_handled_by_group() {
     assert_eq!(shell.get("orders")["dead"], 1_500);
     assert_eq!(shell.get("failed")["ready_dead_letters"], 1_500);
     shell.wait_for_status("failed", "holds_dead_letters");
-    let list = shell.api().does("GET", "/queues", Value::Null);
-    let open_list = get(shell.cluster.admin_address(0), "/v1/queues").expect("a list");
+    let list = shell.api().expect_ok("GET", "/queues", Value::Null);
+    let admin_list = get(shell.cluster.admin_address(0), "/v1/queues").expect("a list");
     assert!(
-        open_list.contains("orders") && !open_list.contains("status"),
-        "{open_list}"
+        admin_list.contains("orders") && !admin_list.contains("status"),
+        "{admin_list}"
     );
     assert_eq!(list["totals"]["ready_dead_letters"], 1_500);
 
     shell
         .run("queues purge orders --error '' --yes", "")
-        .has(1, "error");
+        .expect_exit(1, "error");
     shell
         .run("queues purge orders --cause 'order 1 not found' --yes", "")
-        .has(64, "order # not found");
+        .expect_exit(64, "order # not found");
     shell
         .ok("queues dead-letters orders --error 404")
-        .has(0, "HTTP 404: request req_3 ");
+        .expect_exit(0, "HTTP 404: request req_3 ");
     shell
         .ok("queues retry orders --cause 'order # not found' --limit 50")
-        .has(0, "retried: 50 ");
+        .expect_exit(0, "retried: 50 ");
     shell
         .ok("queues retry orders --cause 'order # not found' --yes")
-        .has(0, "retried: 550 ");
+        .expect_exit(0, "retried: 550 ");
     shell
         .ok("queues move orders --to held --error 'HTTP 503' --yes")
-        .has(0, "moved: 300 ");
+        .expect_exit(0, "moved: 300 ");
     shell
         .ok("queues purge orders --cause '(no error)' --yes")
-        .has(0, "deleted: 300 ");
+        .expect_exit(0, "deleted: 300 ");
     assert_eq!(
         causes("queues causes orders --json"),
         json!([["HTTP 404: request #", 300]])
@@ -263,10 +272,10 @@ fn dead_letters_are_counted_by_source_and_cause_and_handled_by_group() {
     assert_eq!(shell.get("orders")["ready"], 600);
     shell
         .ok("queues redrive failed --error nothing --yes")
-        .has(0, "returned: 0 ");
+        .expect_exit(0, "returned: 0 ");
     shell
         .ok("queues redrive failed --error 404 --yes")
-        .has(0, "returned: 300 ");
+        .expect_exit(0, "returned: 300 ");
     assert_eq!(shell.get("orders")["dead"], 0);
     assert_eq!(shell.get("failed")["ready_dead_letters"], 0);
 }
@@ -277,14 +286,14 @@ fn a_selection_by_error_does_not_grow_when_more_messages_fail() {
     shell.ok("queues create q --retry-delay 1h --retry-delay-max 1h");
     shell
         .run("queues send q --lines", numbers(10))
-        .has(0, "sent: 10");
+        .expect_exit(0, "sent: 10");
     let pulled = shell.ok("queues pull q --max 2 --json").json();
     let leases = [0, 1].map(|index| text(&pulled["messages"][index]["lease_id"]));
     shell.ok(&format!(
         "queues fail q {} --error timeout",
         leases.join(" ")
     ));
-    let selected = shell.api().does(
+    let selected = shell.api().expect_ok(
         "POST",
         "/queues/q/selections",
         json!({"filter": {"error": "timeout"}}),
@@ -292,7 +301,7 @@ fn a_selection_by_error_does_not_grow_when_more_messages_fail() {
     assert_eq!(selected["count"], 2);
     shell.fail_all("q", |_| "timeout".to_owned());
     let action = json!({"action": "delete", "selection": selected["selection"]});
-    let progress = shell.api().does("POST", "/queues/q/actions", action);
+    let progress = shell.api().expect_ok("POST", "/queues/q/actions", action);
     assert_eq!(
         (&progress["done"], &progress["left"]),
         (&json!(2), &json!(0))
@@ -303,17 +312,17 @@ fn a_selection_by_error_does_not_grow_when_more_messages_fail() {
 /// A load balancer may send the action to a node that has not been upgraded, and which would ignore the filter.
 #[test]
 fn release_1f0abf3_refuses_a_selection_by_error() {
-    let [new, old] = [Shell::new(), Shell::old()];
+    let [new, old] = [Shell::new(), Shell::old_release()];
     for shell in [&new, &old] {
         shell.ok("queues create q");
         shell.ok("queues send q 1");
     }
     for filter in [json!({"error": "x"}), json!({"cause": "x"})] {
-        let selected = new
-            .api()
-            .does("POST", "/queues/q/selections", json!({ "filter": filter }));
+        let selected =
+            new.api()
+                .expect_ok("POST", "/queues/q/selections", json!({ "filter": filter }));
         let action = json!({"action": "delete", "selection": selected["selection"]});
-        let (_, refusal) = old.api().ask("POST", "/queues/q/actions", &action);
+        let (_, refusal) = old.api().request("POST", "/queues/q/actions", &action);
         assert_eq!(refusal["code"], "selection_needed");
     }
     assert_eq!(old.get("q")["ready"], 1);
@@ -328,7 +337,7 @@ fn alert_metrics_cover_all_queues_and_the_backup_time_survives_a_restart() {
         ));
         shell
             .run(&format!("queues send {queue} --lines"), numbers(3))
-            .has(0, "sent: 3");
+            .expect_exit(0, "sent: 3");
         shell.fail_all(queue, |_| String::new());
     }
     shell.ok("queues create expiring --retention 1");
@@ -355,14 +364,15 @@ fn alert_metrics_cover_all_queues_and_the_backup_time_survives_a_restart() {
 #[test]
 fn a_traceparent_reaches_every_kind_of_consumer() {
     const TRACE: &str = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
-    let shell = Shell::of(&binary(), 2);
+    let shell = Shell::with_server(&binary(), 2);
     shell.ok("tubes place * --group 1");
-    let receiver = Receiver::start(|_| Reaction::Answer(200, ""));
+    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
     let send = |queue: &str, trace: &str, body: Value| {
         let path = format!("/queues/{queue}/messages");
-        let (status, sent) = shell
-            .api()
-            .ask_with("POST", &path, &[("traceparent", trace)], &body);
+        let (status, sent) =
+            shell
+                .api()
+                .request_with_headers("POST", &path, &[("traceparent", trace)], &body);
         assert_eq!((status, &sent["refused"]), (200, &json!(0)), "{sent}");
     };
     for queue in ["pulled", "hook", "script"] {
@@ -374,12 +384,12 @@ fn a_traceparent_reaches_every_kind_of_consumer() {
         );
     }
 
-    let own = json!({"traceparent": "not\r\nvalid"});
-    let full: Value = (0..8).map(|number| (number.to_string(), "x")).collect();
+    let own_trace = json!({"traceparent": "not\r\nvalid"});
+    let full_labels: Value = (0..8).map(|number| (number.to_string(), "x")).collect();
     send(
         "pulled",
         TRACE,
-        json!({"messages": [{"body": 2, "labels": own}, {"body": 3, "labels": full}]}),
+        json!({"messages": [{"body": 2, "labels": own_trace}, {"body": 3, "labels": full_labels}]}),
     );
     send(
         "pulled",
@@ -391,24 +401,27 @@ fn a_traceparent_reaches_every_kind_of_consumer() {
         .as_array()
         .expect("messages")
         .iter()
-        .map(|it| it["labels"].clone());
+        .map(|message| message["labels"].clone());
     assert_eq!(
         labels.collect::<Value>(),
-        json!([{"a": "1", "traceparent": TRACE, "z": "2"}, own, full, {"a": "1"}])
+        json!([{"a": "1", "traceparent": TRACE, "z": "2"}, own_trace, full_labels, {"a": "1"}])
     );
 
-    send("hook", TRACE, json!({"body": 2, "labels": own}));
+    send("hook", TRACE, json!({"body": 2, "labels": own_trace}));
     shell.ok(&format!(
         "webhooks set hook --url {} --concurrency 1",
         receiver.url()
     ));
-    let seen = wait_for("two webhooks", || {
-        Some(receiver.seen())
-            .filter(|seen| seen.len() == 2)
+    let deliveries = wait_for("two webhooks", || {
+        Some(receiver.deliveries())
+            .filter(|deliveries| deliveries.len() == 2)
             .ok_or("fewer")
     });
     assert_eq!(
-        [seen[0].header("traceparent"), seen[1].header("traceparent")],
+        [
+            deliveries[0].header("traceparent"),
+            deliveries[1].header("traceparent")
+        ],
         [TRACE, ""]
     );
 
@@ -422,14 +435,14 @@ fn a_traceparent_reaches_every_kind_of_consumer() {
 
 #[test]
 fn administrative_changes_are_logged_once_without_secrets() {
-    let shell = Shell::of(&binary(), 2);
+    let shell = Shell::with_server(&binary(), 2);
     shell.ok("tubes place * --group 1");
-    let token = shell.api().does(
+    let token = shell.api().expect_ok(
         "POST",
         "/tokens",
         json!({"name": "ops", "rights": ["admin:*"]}),
     );
-    let receiver = Receiver::start(|_| Reaction::Answer(200, ""));
+    let receiver = Receiver::start(|_| Reaction::Respond(200, ""));
     let webhook = format!(
         "webhooks set q --url {}?key=private --header 'x-key: private'",
         receiver.url()
@@ -453,14 +466,17 @@ fn administrative_changes_are_logged_once_without_secrets() {
         shell.ok(line);
     }
     let misplaced = format!("/tokens/{}", text(&token["token"]));
-    assert_eq!(shell.api().ask("DELETE", &misplaced, &Value::Null).0, 404);
+    assert_eq!(
+        shell.api().request("DELETE", &misplaced, &Value::Null).0,
+        404
+    );
     // A proxy header makes the token necessary.
     let bearer = format!("Bearer {}", text(&token["token"]));
     let remote = [("authorization", bearer.as_str()), ("via", "proxy")];
     assert_eq!(
         shell
             .api()
-            .ask_with("POST", "/queues/q/resume", &remote, &Value::Null)
+            .request_with_headers("POST", "/queues/q/resume", &remote, &Value::Null)
             .0,
         404
     );

@@ -11,7 +11,7 @@ const SCHEDULE: &str = "[[schedules]]\nname = 's'\n";
 fn each_difference_is_applied_exactly_once() {
     let shell = Shell::new();
     let hook = format!("url = 'http://{}/unused'\n", shell.cluster.admin_address(0));
-    let rare = format!("{SCHEDULE}queue = 'q'\ncron = '0 0 29 2 *'\n");
+    let leap_day_schedule = format!("{SCHEDULE}queue = 'q'\ncron = '0 0 29 2 *'\n");
     for rest in [
         "rate = '10/min'".to_owned(),
         "rate = { starts = 10 }".to_owned(),
@@ -23,31 +23,31 @@ fn each_difference_is_applied_exactly_once() {
         format!("{hook}id_prefix = ''"),
         "kind = 'pull'\nconcurrency = 10".to_owned(),
         format!("{hook}concurrency = 'unlimited'"),
-        format!("{rare}body = 9007199254740992"),
-        format!("{rare}body = 9007199254740993"),
+        format!("{leap_day_schedule}body = 9007199254740992"),
+        format!("{leap_day_schedule}body = 9007199254740993"),
         format!("{SCHEDULE}queue = 'q'\ncron = 'CRON_TZ=Asia/Tokyo 0 0/8 29 2 *'"),
         format!("{SCHEDULE}queue = 'q'\nat = 2099-01-04T09:00:00\nzone = 'Asia/Tokyo'"),
     ] {
         let apply = || shell.run("apply -f -", format!("{QUEUE}{rest}"));
-        let first = apply().has(0, "\n1 changed");
+        let first = apply().expect_exit(0, "\n1 changed");
         assert!(!first.out.contains("secret-"), "{first:?}");
-        apply().has(0, "\n0 changed");
+        apply().expect_exit(0, "\n0 changed");
     }
     shell
         .run(
             "apply -f -",
             format!("{SCHEDULE}queue = 'q'\nat = 2020-01-04T09:00:00Z"),
         )
-        .has(
+        .expect_exit(
             0,
             "warning: standard input: line 4: schedule s is not applied",
         );
 }
 
 #[test]
-fn a_refusal_by_the_cluster_names_its_line_in_a_dry_run_too() {
+fn a_refusal_by_the_cluster_names_the_line_even_in_a_dry_run() {
     let shell = Shell::new();
-    for (rest, place) in [
+    for (rest, location) in [
         ("url = 'nonsense'".to_owned(), "line 3: queue q"),
         ("dead_letter_queue = 'q'".to_owned(), "line 3: queue q"),
         (
@@ -63,7 +63,7 @@ fn a_refusal_by_the_cluster_names_its_line_in_a_dry_run_too() {
         let dry = shell.run("apply -f p.toml --dry-run", "");
         let real = shell
             .run("apply -f p.toml", "")
-            .has(1, &format!("p.toml: {place}"));
+            .expect_exit(1, &format!("p.toml: {location}"));
         assert_eq!((dry.code, dry.err), (real.code, real.err));
         assert_eq!(shell.get("q")["code"], "queue_not_found");
     }
@@ -86,8 +86,8 @@ fn an_sqs_queue_is_applied_exactly_once() {
                 format!("[[queues.sqs]]\nqueue = 'q.fifo'\n{rest}"),
             )
         };
-        apply().has(0, "\n1 changed");
-        apply().has(0, "\n0 changed");
+        apply().expect_exit(0, "\n1 changed");
+        apply().expect_exit(0, "\n0 changed");
     }
     let queue = shell.get("q.fifo");
     assert_eq!(queue["settings"]["per_key"]["ordered"], true);

@@ -23,11 +23,11 @@ pub(crate) enum Fault {
     Signal,
 }
 
-struct Trap {
+struct FaultProxy {
     request: &'static str,
-    left: AtomicUsize,
+    remaining: AtomicUsize,
     fault: Fault,
-    sprung: AtomicBool,
+    triggered: AtomicBool,
     released: AtomicBool,
 }
 
@@ -45,33 +45,33 @@ impl Shell {
             "{line} --api {}",
             listener.local_addr().expect("an address")
         );
-        let trap = Arc::new(Trap {
+        let proxy = Arc::new(FaultProxy {
             request,
-            left: nth.into(),
+            remaining: nth.into(),
             fault,
-            sprung: false.into(),
+            triggered: false.into(),
             released: false.into(),
         });
-        let (api, shared) = (self.cluster.api_address(0), Arc::clone(&trap));
+        let (api, shared) = (self.cluster.api_address(0), Arc::clone(&proxy));
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let trap = Arc::clone(&shared);
-                thread::spawn(move || trap.forward(&client, api));
+                let proxy = Arc::clone(&shared);
+                thread::spawn(move || proxy.forward(&client, api));
             }
         });
         let child = self.start(&line, input);
         wait_for(request, || {
-            trap.sprung.load(SeqCst).then_some(()).ok_or(&line)
+            proxy.triggered.load(SeqCst).then_some(()).ok_or(&line)
         });
         if fault == Fault::Signal {
             kill_process(Pid::from_child(&child), Signal::INT).expect("it runs");
         }
-        trap.released.store(true, SeqCst);
-        Outcome::of(child)
+        proxy.released.store(true, SeqCst);
+        Outcome::wait_for(child)
     }
 }
 
-impl Trap {
+impl FaultProxy {
     fn forward(&self, client: &TcpStream, api: SocketAddr) {
         let node = &TcpStream::connect(api).expect("the node listens");
         let is_chosen = AtomicBool::new(false);
@@ -79,7 +79,7 @@ impl Trap {
             scope.spawn(|| {
                 copy(client, node, |bytes| {
                     if bytes.starts_with(self.request.as_bytes())
-                        && self.left.fetch_sub(1, SeqCst) == 1
+                        && self.remaining.fetch_sub(1, SeqCst) == 1
                     {
                         is_chosen.store(true, SeqCst);
                     }
@@ -90,7 +90,7 @@ impl Trap {
                 if !is_chosen.swap(false, SeqCst) {
                     return true;
                 }
-                self.sprung.store(true, SeqCst);
+                self.triggered.store(true, SeqCst);
                 wait_for("release", || {
                     self.released.load(SeqCst).then_some(()).ok_or(())
                 });
@@ -100,11 +100,11 @@ impl Trap {
     }
 }
 
-fn copy(mut from: &TcpStream, mut to: &TcpStream, passes: impl Fn(&[u8]) -> bool) {
+fn copy(mut from: &TcpStream, mut to: &TcpStream, should_forward: impl Fn(&[u8]) -> bool) {
     let mut bytes = [0; 8_192];
     to.set_nodelay(true).expect("a socket");
     while let Ok(count @ 1..) = from.read(&mut bytes) {
-        if !passes(&bytes[..count]) || to.write_all(&bytes[..count]).is_err() {
+        if !should_forward(&bytes[..count]) || to.write_all(&bytes[..count]).is_err() {
             break;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{fs, net::TcpListener};
 
-use trellis_testkit::certificates::{Authority, Kind};
+use trellis_testkit::certificates::{CertificateAuthority, CertificateKind};
 use trellis_tests::wait_for;
 
 use super::{Shell, failover::closed_port};
@@ -10,11 +10,11 @@ use super::{Shell, failover::closed_port};
 #[test]
 fn clients_connect_with_a_ca_and_explain_failed_handshakes() {
     let shell = Shell::new();
-    let authority = Authority::new("test").expect("a CA");
+    let authority = CertificateAuthority::new("test").expect("a CA");
     authority
-        .fill(&shell.path("tls"), &["127.0.0.1"], Kind::Server)
+        .write_tls_dir(&shell.path("tls"), &["127.0.0.1"], CertificateKind::Server)
         .expect("certificates");
-    let other = Authority::new("other").expect("a CA");
+    let other = CertificateAuthority::new("other").expect("a CA");
     fs::write(shell.path("other.crt"), other.pem()).expect("a file");
     let [clients, peers, admin, api] = [(); 4]
         .map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"))
@@ -29,12 +29,12 @@ fn clients_connect_with_a_ca_and_explain_failed_handshakes() {
     });
 
     let list = |rest: String| shell.run(&format!("queues list --api {rest}"), "");
-    list(format!("https://{api} --ca tls/ca.crt")).has(0, "queue");
+    list(format!("https://{api} --ca tls/ca.crt")).expect_exit(0, "queue");
     list(format!("https://{api} --ca other.crt"))
-        .has(69, "trusted CA; pass the CA's certificate with --ca");
-    list(format!("{api}")).has(1, "https://");
+        .expect_exit(69, "trusted CA; pass the CA's certificate with --ca");
+    list(format!("{api}")).expect_exit(1, "https://");
     // Failed handshakes must leave the node running.
-    list(format!("https://{api} --ca tls/ca.crt")).has(0, "queue");
+    list(format!("https://{api} --ca tls/ca.crt")).expect_exit(0, "queue");
 
     shell.ok("queues create q");
     shell.ok("queues send q 1");
@@ -45,7 +45,7 @@ fn clients_connect_with_a_ca_and_explain_failed_handshakes() {
             "",
         )
     };
-    import("other.crt").has(69, "--ca");
-    import("tls/ca.crt").has(0, "1 job");
+    import("other.crt").expect_exit(69, "--ca");
+    import("tls/ca.crt").expect_exit(0, "1 job");
     assert_eq!(shell.get("q")["ready"], 0);
 }

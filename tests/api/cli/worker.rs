@@ -57,7 +57,7 @@ fn a_worker_repeats_every_kind_of_request_after_a_proxy_error() {
     let shell = shell_with_a_message();
     let pulled = shell
         .api()
-        .does("POST", "/queues/q/pull", json!({}))
+        .expect_ok("POST", "/queues/q/pull", json!({}))
         .to_string();
     let mut is_down = false;
     let proxy = Mock::start(move |_| {

@@ -4,14 +4,14 @@ use super::*;
 
 #[test]
 fn a_refused_deletion_keeps_every_message() {
-    let cluster = node();
+    let cluster = start_node();
     let failed = Queue::create(&cluster, "failed", json!({}));
     let source = Queue::create(&cluster, "source", json!({"dead_letter_queue": "failed"}));
     for (queue, later, code) in [(failed, 0, "in_use"), (source, 1, "not_empty")] {
         queue.send(0..3);
         let path = format!("?selection={}", queue.select_all());
         queue.send(0..later);
-        assert_eq!(queue.refuses("DELETE", &path, Value::Null), code);
+        assert_eq!(queue.expect_error("DELETE", &path, Value::Null), code);
         assert_eq!(queue.stat("/queue/ready"), 3 + later);
         assert_eq!(queue.stat("/queue/settings/closed"), false);
     }
@@ -19,28 +19,28 @@ fn a_refused_deletion_keeps_every_message() {
 
 #[test]
 fn a_move_that_takes_several_requests_is_checked_first_and_keeps_the_order() {
-    let cluster = node();
+    let cluster = start_node();
     let ordered = json!({"per_key": {"ordered": true}, "retry_delay_s": 600});
     let source = Queue::create(&cluster, "source", ordered.clone());
     let target = Queue::create(&cluster, "target", ordered);
     let small = Queue::create(&cluster, "small", json!({"max_messages": 10_000}));
     source.send(0..10_100);
     let first = source.pull();
-    source.does(
+    source.expect_ok(
         "POST",
         "/settle",
         json!({"fail": [{"lease_id": first["lease_id"]}]}),
     );
     let mut selection = source.select_all();
-    let moving =
+    let move_action =
         |to: &str, selection: &str| json!({"action": "move", "to": to, "selection": selection});
     assert_eq!(
-        source.refuses("POST", "/actions", moving("small", &selection)),
+        source.expect_error("POST", "/actions", move_action("small", &selection)),
         "queue_full"
     );
     assert_eq!(small.stat("/backlog"), 0);
     loop {
-        let progress = source.does("POST", "/actions", moving("target", &selection));
+        let progress = source.expect_ok("POST", "/actions", move_action("target", &selection));
         assert_eq!(
             target.pull(),
             Value::Null,
@@ -52,7 +52,7 @@ fn a_move_that_takes_several_requests_is_checked_first_and_keeps_the_order() {
         selection = text(&progress["selection"]);
     }
     assert_eq!(target.stat("/backlog"), 10_100);
-    target.does(
+    target.expect_ok(
         "POST",
         "/actions",
         json!({"action": "retry", "ids": [first["id"]]}),
@@ -62,11 +62,11 @@ fn a_move_that_takes_several_requests_is_checked_first_and_keeps_the_order() {
 
 #[test]
 fn discarded_messages_are_logged_with_queue_and_reason() {
-    let cluster = node();
+    let cluster = start_node();
     Queue::create(&cluster, "stale", json!({"retention_s": 1})).send(0..1);
     let once = Queue::create(&cluster, "once", json!({"max_retries": 0}));
     once.send(0..1);
-    once.does(
+    once.expect_ok(
         "POST",
         "/settle",
         json!({"fail": [{"lease_id": once.pull()["lease_id"]}]}),
@@ -84,20 +84,20 @@ fn discarded_messages_are_logged_with_queue_and_reason() {
 
 #[test]
 fn selecting_messages_while_they_are_deleted_leaves_the_node_running() {
-    let cluster = node();
+    let cluster = start_node();
     let queue = Queue::create(&cluster, "busy", json!({}));
     // While these are counted, the ready message in the sample is acknowledged and the store drops its body.
     let delayed = json!({"messages": vec![json!({"body": 0, "delay_s": 3_600}); 100]});
     for _ in 0..1_000 {
-        queue.does("POST", "/messages", delayed.clone());
+        queue.expect_ok("POST", "/messages", delayed.clone());
     }
-    queue.does("POST", "/messages", json!({"body": 1}));
+    queue.expect_ok("POST", "/messages", json!({"body": 1}));
     std::thread::scope(|scope| {
         let operator = scope.spawn(|| (0..25).for_each(|_| drop(queue.select_all())));
         while !operator.is_finished() {
-            queue.does("POST", "/messages", json!({"body": 1}));
+            queue.expect_ok("POST", "/messages", json!({"body": 1}));
             let ack = json!({"ack": [queue.pull()["lease_id"]]});
-            queue.does("POST", "/settle", ack);
+            queue.expect_ok("POST", "/settle", ack);
         }
     });
     assert_eq!(queue.stat("/backlog"), 100_001);

@@ -12,58 +12,59 @@ use trellis_tests::receiver::{Reaction, Receiver};
 
 use super::*;
 
-fn hook(queue: Queue<'_>, receiver: &Receiver) {
-    queue.does(
+fn set_webhook(queue: Queue<'_>, receiver: &Receiver) {
+    queue.expect_ok(
         "PUT",
         "/consumer",
         json!({"kind": "url", "url": receiver.url()}),
     );
 }
 
-fn healthy() -> Receiver {
-    Receiver::start(|_| Reaction::Answer(204, ""))
+fn healthy_receiver() -> Receiver {
+    Receiver::start(|_| Reaction::Respond(204, ""))
 }
 
 #[test]
 fn a_lone_message_survives_an_outage_unless_the_grace_period_is_zero() {
-    let cluster = node();
+    let cluster = start_node();
     for (name, grace, outcome) in [
         ("patient", 600, "/totals/done"),
         ("strict", 0, "/totals/dropped"),
     ] {
         let calls = AtomicU32::new(0);
         let receiver = Receiver::start(move |_| match calls.fetch_add(1, Ordering::Relaxed) {
-            0 => Reaction::Answer(503, ""),
+            0 => Reaction::Respond(503, ""),
             1 => Reaction::Close,
-            _ => Reaction::Answer(204, ""),
+            _ => Reaction::Respond(204, ""),
         });
         let queue = Queue::create(&cluster, name, json!({"max_retries": 0}));
-        queue.does(
+        queue.expect_ok(
             "PUT",
             "/consumer",
             json!({"kind": "url", "url": receiver.url(), "outage_grace_s": grace}),
         );
         // Omitting the setting keeps it.
-        hook(queue, &receiver);
+        set_webhook(queue, &receiver);
         queue.send(0..1);
-        queue.reaches(outcome, 1);
+        queue.wait_for_stat(outcome, 1);
     }
 }
 
 #[test]
-fn a_good_message_passes_any_number_of_bad_ones() {
-    let cluster = node();
-    let receiver =
-        Receiver::start(|it| Reaction::Answer(if it.body == b"70" { 204 } else { 500 }, ""));
+fn a_good_message_is_delivered_despite_many_failing_ones() {
+    let cluster = start_node();
+    let receiver = Receiver::start(|delivery| {
+        Reaction::Respond(if delivery.body == b"70" { 204 } else { 500 }, "")
+    });
     let queue = Queue::create(&cluster, "q", json!({}));
     queue.send(0..100);
-    hook(queue, &receiver);
-    queue.reaches("/totals/done", 1);
+    set_webhook(queue, &receiver);
+    queue.wait_for_stat("/totals/done", 1);
 }
 
 #[test]
 fn a_late_response_of_the_old_receiver_has_no_effect() {
-    let cluster = node();
+    let cluster = start_node();
     for (name, status, header) in [
         ("gone", 410, ""),
         ("error", 500, ""),
@@ -74,46 +75,49 @@ fn a_late_response_of_the_old_receiver_has_no_effect() {
         let old = Receiver::start(move |_| {
             waiting.wait();
             waiting.wait();
-            Reaction::Answer(status, header)
+            Reaction::Respond(status, header)
         });
         let (queue, new) = (
             Queue::create(&cluster, name, json!({"max_retries": 0})),
-            healthy(),
+            healthy_receiver(),
         );
-        hook(queue, &old);
+        set_webhook(queue, &old);
         queue.send(0..1);
         changed.wait();
-        hook(queue, &new);
+        set_webhook(queue, &new);
         changed.wait();
-        queue.reaches("/totals/done", 1);
+        queue.wait_for_stat("/totals/done", 1);
     }
 }
 
 #[test]
 fn no_new_message_goes_to_the_previous_consumer() {
-    let cluster = node();
+    let cluster = start_node();
     let (queue, first, second) = (
         Queue::create(&cluster, "q", json!({"max_retries": 0})),
-        healthy(),
-        healthy(),
+        healthy_receiver(),
+        healthy_receiver(),
     );
     thread::scope(|scope| {
-        let pull = scope.spawn(|| queue.refuses("POST", "/pull", json!({"wait_s": 25})));
-        queue.reaches("/queue/waiting", 1);
-        hook(queue, &first);
+        let pull = scope.spawn(|| queue.expect_error("POST", "/pull", json!({"wait_s": 25})));
+        queue.wait_for_stat("/queue/waiting", 1);
+        set_webhook(queue, &first);
         queue.send(0..1);
         assert_eq!(pull.join().unwrap(), "not_pull");
     });
-    queue.reaches("/totals/done", 1);
-    hook(queue, &second);
+    queue.wait_for_stat("/totals/done", 1);
+    set_webhook(queue, &second);
     queue.send(1..2);
-    queue.reaches("/totals/done", 2);
-    assert_eq!((first.seen().len(), second.seen().len()), (1, 1));
+    queue.wait_for_stat("/totals/done", 2);
+    assert_eq!(
+        (first.deliveries().len(), second.deliveries().len()),
+        (1, 1)
+    );
 }
 
 #[test]
 fn a_connection_that_is_never_established_is_an_outage_whatever_the_timeout() {
-    let cluster = node();
+    let cluster = start_node();
     // It never completes the TLS handshake.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("https://{}/", silent.local_addr().unwrap());
@@ -122,7 +126,7 @@ fn a_connection_that_is_never_established_is_an_outage_whatever_the_timeout() {
         "q",
         json!({"max_retries": 0, "processing_timeout_s": 3}),
     );
-    queue.does("PUT", "/consumer", json!({"kind": "url", "url": url}));
+    queue.expect_ok("PUT", "/consumer", json!({"kind": "url", "url": url}));
     queue.send(0..1);
-    queue.reaches("/totals/delivered", 2);
+    queue.wait_for_stat("/totals/delivered", 2);
 }

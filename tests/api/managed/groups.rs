@@ -2,7 +2,7 @@
 
 use std::{any::Any, time::Duration};
 
-use trellis_testkit::admin::ask;
+use trellis_testkit::admin::http_request;
 use trellis_tests::Client;
 use trellis_types::TubeName;
 use tungstenite::Message;
@@ -14,7 +14,7 @@ fn take(cluster: &Cluster, name: &str) -> Box<dyn Any> {
     match name {
         "beanstalk" => {
             let tube = TubeName::parse(name.as_bytes()).unwrap();
-            let mut client = Client::at_tube(cluster.address(1), &tube).unwrap();
+            let mut client = Client::for_tube(cluster.address(1), &tube).unwrap();
             client.reserve(10).unwrap().expect("a job");
             Box::new(client)
         }
@@ -27,16 +27,20 @@ fn take(cluster: &Cluster, name: &str) -> Box<dyn Any> {
             while !socket.read().unwrap().is_text() {}
             Box::new(socket)
         }
-        _ => Box::new(user(cluster, 1).does("POST", "/queues/lease/pull", json!({"timeout_s": 3}))),
+        _ => Box::new(user(cluster, 1).expect_ok(
+            "POST",
+            "/queues/lease/pull",
+            json!({"timeout_s": 3}),
+        )),
     }
 }
 
 #[test]
-fn a_worker_that_crashes_costs_an_attempt_and_its_node_does_not() {
+fn a_worker_crash_costs_an_attempt_but_a_node_crash_does_not() {
     let cluster = Cluster::start_groups(&trellis_binary().unwrap(), 2, 1).unwrap();
     // Returns once both groups use the routing table.
     let rule = r#"{"pattern":"other","groups":[1]}"#;
-    let placed = ask(
+    let placed = http_request(
         cluster.admin_address(0),
         "POST",
         "/v1/routing",
@@ -51,7 +55,7 @@ fn a_worker_that_crashes_costs_an_attempt_and_its_node_does_not() {
         // A stall of the test machine is a cluster fault, after which the message is delivered again.
         wait_for("a counted failure", || {
             drop(take(&cluster, queue.name));
-            queue.reaches("/queue/in_flight", 0);
+            queue.wait_for_stat("/queue/in_flight", 0);
             (queue.stat("/totals/dropped") == 1)
                 .then_some(())
                 .ok_or(queue.name)
@@ -61,14 +65,14 @@ fn a_worker_that_crashes_costs_an_attempt_and_its_node_does_not() {
     let _workers = queues.map(|queue| take(&cluster, queue.name));
     cluster.kill(1).unwrap();
     for queue in queues {
-        queue.reaches("/queue/in_flight", 0);
+        queue.wait_for_stat("/queue/in_flight", 0);
         assert_eq!(queue.stat("/queue/ready"), 1, "{}", queue.name);
     }
     // The group stays down. That excuses no later delivery, because the group has no workers.
     wait_for("a counted timeout during the outage", || {
-        let terms = json!({"timeout_s": 2, "wait_s": 20});
-        user(&cluster, 0).does("POST", "/queues/lease/pull", terms);
-        queues[2].reaches("/queue/in_flight", 0);
+        let options = json!({"timeout_s": 2, "wait_s": 20});
+        user(&cluster, 0).expect_ok("POST", "/queues/lease/pull", options);
+        queues[2].wait_for_stat("/queue/in_flight", 0);
         let dropped = queues[2].stat("/totals/dropped");
         (dropped == 2).then_some(()).ok_or(dropped)
     });

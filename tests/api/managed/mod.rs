@@ -15,9 +15,9 @@ use trellis_tests::{
 };
 
 /// One node that may send webhooks to this machine.
-fn node() -> Cluster {
+fn start_node() -> Cluster {
     let binary = trellis_binary().expect("the binary was built");
-    Cluster::start_in(&binary, 1, &[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")]).expect("a node")
+    Cluster::start_with_env(&binary, 1, &[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")]).expect("a node")
 }
 
 #[derive(Clone, Copy)]
@@ -32,19 +32,19 @@ impl<'a> Queue<'a> {
             client: user(cluster, 0),
             name,
         };
-        queue.does("PUT", "", settings);
+        queue.expect_ok("PUT", "", settings);
         queue
     }
 
-    fn does(self, method: &str, path: &str, body: Value) -> Value {
+    fn expect_ok(self, method: &str, path: &str, body: Value) -> Value {
         self.client
-            .does(method, &format!("/queues/{}{path}", self.name), body)
+            .expect_ok(method, &format!("/queues/{}{path}", self.name), body)
     }
 
     /// The error code of a request that must be refused.
-    fn refuses(self, method: &str, path: &str, body: Value) -> String {
+    fn expect_error(self, method: &str, path: &str, body: Value) -> String {
         self.client
-            .fails(method, &format!("/queues/{}{path}", self.name), body)
+            .expect_error(method, &format!("/queues/{}{path}", self.name), body)
             .1
     }
 
@@ -54,30 +54,30 @@ impl<'a> Queue<'a> {
             .map(|body| json!({"body": body, "key": "k"}))
             .collect();
         for batch in messages.chunks(100) {
-            self.does("POST", "/messages", json!({"messages": batch}));
+            self.expect_ok("POST", "/messages", json!({"messages": batch}));
         }
     }
 
     fn pull(self) -> Value {
-        self.does("POST", "/pull", json!({}))["messages"][0].clone()
+        self.expect_ok("POST", "/pull", json!({}))["messages"][0].clone()
     }
 
     fn select_all(self) -> String {
-        text(&self.does("POST", "/selections", json!({"all": true}))["selection"])
+        text(&self.expect_ok("POST", "/selections", json!({"all": true}))["selection"])
     }
 
     /// A value of its statistics, by JSON pointer.
     fn stat(self, pointer: &str) -> Value {
-        self.does("GET", "/stats", Value::Null)
+        self.expect_ok("GET", "/stats", Value::Null)
             .pointer(pointer)
             .cloned()
             .unwrap_or_default()
     }
 
-    fn reaches(self, pointer: &str, wanted: u64) {
-        wait_for(&format!("{pointer} = {wanted} in {}", self.name), || {
+    fn wait_for_stat(self, pointer: &str, expected: u64) {
+        wait_for(&format!("{pointer} = {expected} in {}", self.name), || {
             let found = self.stat(pointer);
-            (found == wanted).then_some(()).ok_or(found)
+            (found == expected).then_some(()).ok_or(found)
         });
     }
 }

@@ -8,7 +8,7 @@ use crate::plan::{Load, Mix};
 
 /// What every comparison with servers that are started for it can be told.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Comparison {
+pub(crate) struct ComparisonArgs {
     /// The `trellis` binary.
     #[arg(long, default_value = "trellis")]
     pub(crate) trellis: PathBuf,
@@ -38,7 +38,7 @@ pub(crate) struct Comparison {
     json: Option<PathBuf>,
 }
 
-impl Comparison {
+impl ComparisonArgs {
     /// A closed loop of so many connections, in beanstalkd's protocol.
     pub(crate) fn load(&self, mix: Mix, connections: usize, depth: usize) -> Load {
         Load {
@@ -60,11 +60,11 @@ impl Comparison {
     }
 
     /// Writes all figures into the file that was asked for, if one was.
-    pub(crate) fn write(&self, figures: &impl Serialize) -> anyhow::Result<()> {
+    pub(crate) fn write_json(&self, results: &impl Serialize) -> anyhow::Result<()> {
         let Some(path) = &self.json else {
             return Ok(());
         };
-        std::fs::write(path, serde_json::to_vec_pretty(figures)?)
+        std::fs::write(path, serde_json::to_vec_pretty(results)?)
             .with_context(|| format!("can't write {}", path.display()))
     }
 }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use crate::figures::load_average;
-use crate::servers::version_of;
+use crate::measurement::load_average;
+use crate::servers::program_version;
 
 /// Processor, memory, kernel, and what the data lies on.
-pub(crate) fn described(data_dir: &Path) -> String {
+pub(crate) fn describe(data_dir: &Path) -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let value = |text: &str, key: &str| {
         let line = text.lines().find(|line| line.starts_with(key));
@@ -25,26 +25,26 @@ pub(crate) fn described(data_dir: &Path) -> String {
         value(&read("/proc/cpuinfo"), "model name"),
         read("/proc/sys/kernel/osrelease").trim(),
         data_dir.display(),
-        file_system(data_dir),
+        file_system_type(data_dir),
         load_average()
     )
 }
 
 fn today() -> String {
-    version_of(Path::new("date"), "+%Y-%m-%d").unwrap_or_else(|| "some day".to_owned())
+    program_version(Path::new("date"), "+%Y-%m-%d").unwrap_or_else(|| "some day".to_owned())
 }
 
 /// The kind of file system that holds a folder: that of the longest mount point above it.
-fn file_system(dir: &Path) -> String {
+fn file_system_type(dir: &Path) -> String {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     mounts
         .lines()
         .filter_map(|line| {
-            let mut words = line.split(' ').skip(1);
-            Some((words.next()?, words.next()?))
+            let mut fields = line.split(' ').skip(1);
+            Some((fields.next()?, fields.next()?))
         })
-        .filter(|(point, _)| dir.starts_with(point))
-        .max_by_key(|(point, _)| point.len())
+        .filter(|(mount_point, _)| dir.starts_with(mount_point))
+        .max_by_key(|(mount_point, _)| mount_point.len())
         .map_or_else(|| "unknown".to_owned(), |(_, kind)| kind.to_owned())
 }

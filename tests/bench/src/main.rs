@@ -7,9 +7,9 @@
 mod comparison;
 mod disk;
 mod drive;
-mod figures;
 mod machine;
 mod managed;
+mod measurement;
 mod pair;
 mod peers;
 mod plan;
@@ -47,7 +47,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let done = match Args::parse().command {
+    let result = match Args::parse().command {
         Command::Run(args) => plan::run(&args),
         Command::Pair(args) => pair::run(&args),
         Command::SideBySide(args) => side_by_side::run(&args),
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
         Command::Managed(args) => managed::run(&args),
         Command::Scale(args) => scale::run(&args),
     };
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 
-use crate::figures::Figures;
+use crate::measurement::RunResult;
 use crate::plan::{Load, Plan, report_failures};
 use crate::{drive, table};
 
@@ -36,61 +36,66 @@ pub(crate) fn run(args: &PairArgs) -> anyhow::Result<bool> {
     let [a, b] = plans;
     let plans = [a?, b?];
 
-    let mut sound = true;
-    let mut rounds: [Vec<Figures>; 2] = Default::default();
+    let mut all_succeeded = true;
+    let mut rounds: [Vec<RunResult>; 2] = Default::default();
     for _ in 0..args.rounds.max(1) {
-        for ((name, plan), figures) in plans.iter().zip(&mut rounds) {
-            let found = drive::run(plan)?;
-            println!("{name} {:.0}/s  {}", found.per_second, table::cpu(&found));
-            sound &= report_failures(&found);
-            figures.push(found);
+        for ((name, plan), results) in plans.iter().zip(&mut rounds) {
+            let result = drive::run(plan)?;
+            println!(
+                "{name} {:.0}/s  {}",
+                result.per_second,
+                table::format_cpu(&result)
+            );
+            all_succeeded &= report_failures(&result);
+            results.push(result);
         }
     }
 
-    let rows = ["A", "B"].into_iter().zip(&rounds).map(|(name, figures)| {
+    let rows = ["A", "B"].into_iter().zip(&rounds).map(|(name, results)| {
         let mut row = vec![name.to_owned()];
-        row.extend(median_cells(figures));
+        row.extend(median_cells(results));
         row
     });
     print!(
         "{}",
-        table::grid(&["", "per second", "p50", "p99", "p99.9"], rows)
+        table::format_table(&["", "per second", "p50", "p99", "p99.9"], rows)
     );
-    let [of_a, of_b] = rounds
+    let [rate_a, rate_b] = rounds
         .each_ref()
-        .map(|figures| median(figures, |it| it.per_second));
-    println!("B/A: {:.2}", of_b / of_a);
+        .map(|results| median_by(results, |round| round.per_second));
+    println!("B/A: {:.2}", rate_b / rate_a);
     if let Some(path) = &args.json {
         std::fs::write(path, serde_json::to_vec_pretty(&rounds)?)
             .with_context(|| format!("can't write {}", path.display()))?;
     }
-    Ok(sound)
+    Ok(all_succeeded)
 }
 
 /// Medians over the rounds: operations per second, p50, p99, p99.9 of the whole operation.
-pub(crate) fn median_cells(rounds: &[Figures]) -> Vec<String> {
-    let latency = |pick: fn(&crate::figures::Latency) -> f64| {
-        table::duration(median(rounds, |it| {
-            table::main_latency(it).map_or(f64::NAN, pick)
+pub(crate) fn median_cells(rounds: &[RunResult]) -> Vec<String> {
+    let latency = |metric: fn(&crate::measurement::Latency) -> f64| {
+        table::format_micros(median_by(rounds, |round| {
+            table::main_latency(round).map_or(f64::NAN, metric)
         }))
     };
     vec![
-        format!("{:.0}", median(rounds, |it| it.per_second)),
-        latency(|it| it.p50_us),
-        latency(|it| it.p99_us),
-        latency(|it| it.p999_us),
+        format!("{:.0}", median_by(rounds, |round| round.per_second)),
+        latency(|round| round.p50_us),
+        latency(|round| round.p99_us),
+        latency(|round| round.p999_us),
     ]
 }
 
 /// The median of a figure; with an even number of rounds the lower of the middle two. NaN if there is none.
-pub(crate) fn median(rounds: &[Figures], pick: impl Fn(&Figures) -> f64) -> f64 {
-    median_of(rounds.iter().map(pick).collect())
+pub(crate) fn median_by(rounds: &[RunResult], metric: impl Fn(&RunResult) -> f64) -> f64 {
+    median(rounds.iter().map(metric).collect())
 }
 
 /// As [`median`], of plain values.
-pub(crate) fn median_of(mut all: Vec<f64>) -> f64 {
-    all.sort_by(f64::total_cmp);
-    all.get(all.len().saturating_sub(1) / 2)
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values
+        .get(values.len().saturating_sub(1) / 2)
         .copied()
         .unwrap_or(f64::NAN)
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 
-use crate::drive::{SQS_BATCH_MAX, Tongue};
-use crate::figures::Figures;
+use crate::drive::{Protocol, SQS_BATCH_MAX};
+use crate::measurement::RunResult;
 use crate::{drive, table};
 
 /// What one operation is.
@@ -28,7 +28,7 @@ pub(crate) enum Mix {
 pub(crate) struct Load {
     /// What the server speaks.
     #[arg(long, value_enum, default_value_t)]
-    pub(crate) dialect: Tongue,
+    pub(crate) dialect: Protocol,
     /// What one operation is.
     #[arg(long, value_enum, default_value_t = Mix::Put)]
     pub(crate) mix: Mix,
@@ -93,12 +93,16 @@ pub(crate) struct Plan {
     pub(crate) targets: Vec<SocketAddr>,
     pub(crate) load: Load,
     /// Processes of the server, whose CPU is reported.
-    pub(crate) watched: Vec<u32>,
+    pub(crate) watched_pids: Vec<u32>,
 }
 
 impl Plan {
     /// Checks the load and resolves the addresses.
-    pub(crate) fn new(targets: &[String], load: &Load, watched: &[u32]) -> anyhow::Result<Self> {
+    pub(crate) fn new(
+        targets: &[String],
+        load: &Load,
+        watched_pids: &[u32],
+    ) -> anyhow::Result<Self> {
         ensure!(load.connections >= 1, "--connections is 0; at least 1");
         ensure!(load.depth >= 1, "--depth is 0; at least 1");
         ensure!(load.tubes >= 1, "--tubes is 0; at least 1");
@@ -127,31 +131,31 @@ impl Plan {
             .iter()
             .flat_map(|list| list.split(','))
             .map(|target| {
-                let mut found = target
+                let mut addresses = target
                     .to_socket_addrs()
                     .with_context(|| format!("--target {target}"))?;
-                found
+                addresses
                     .next()
                     .with_context(|| format!("--target {target}: no address"))
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
         ensure!(
-            load.roam == 0 || (load.mix == Mix::Put && load.dialect == Tongue::Beanstalk),
+            load.roam == 0 || (load.mix == Mix::Put && load.dialect == Protocol::Beanstalk),
             "--roam goes with --mix put and beanstalkd's protocol"
         );
-        if load.dialect == Tongue::Etcd {
+        if load.dialect == Protocol::Etcd {
             ensure!(
                 load.mix != Mix::Delivery && load.rate.is_none(),
                 "etcd has no --mix delivery and no --rate here"
             );
         }
-        let is_http = matches!(load.dialect, Tongue::Http | Tongue::Sqs);
+        let is_http = matches!(load.dialect, Protocol::Http | Protocol::Sqs);
         ensure!(
-            load.batch == 1 || (load.batch > 1 && (is_http || load.dialect == Tongue::Nats)),
+            load.batch == 1 || (load.batch > 1 && (is_http || load.dialect == Protocol::Nats)),
             "--batch must be 1, or more with the dialects http, sqs and nats"
         );
         ensure!(
-            load.dialect != Tongue::Sqs || load.batch <= SQS_BATCH_MAX,
+            load.dialect != Protocol::Sqs || load.batch <= SQS_BATCH_MAX,
             "--batch must be at most {SQS_BATCH_MAX} with the dialect sqs"
         );
         if load.batch > 1 || is_http {
@@ -168,7 +172,7 @@ impl Plan {
         Ok(Self {
             targets,
             load,
-            watched: watched.to_vec(),
+            watched_pids: watched_pids.to_vec(),
         })
     }
 
@@ -176,7 +180,7 @@ impl Plan {
         Duration::from_secs_f64(self.load.warm_up)
     }
 
-    pub(crate) fn measured(&self) -> Duration {
+    pub(crate) fn measured_duration(&self) -> Duration {
         Duration::from_secs_f64(self.load.seconds)
     }
 }
@@ -184,32 +188,32 @@ impl Plan {
 /// Measures once and reports. False if an operation failed.
 pub(crate) fn run(args: &RunArgs) -> anyhow::Result<bool> {
     let plan = Plan::new(&args.targets, &args.load, &args.watch_pids)?;
-    let figures = drive::run(&plan)?;
+    let result = drive::run(&plan)?;
     match &args.json {
         Some(path) if path.as_os_str() == "-" => {
-            println!("{}", serde_json::to_string_pretty(&figures)?)
+            println!("{}", serde_json::to_string_pretty(&result)?)
         }
         path => {
-            print!("{}", table::of_run(&figures));
+            print!("{}", table::format_run(&result));
             if let Some(path) = path {
-                std::fs::write(path, serde_json::to_vec_pretty(&figures)?)
+                std::fs::write(path, serde_json::to_vec_pretty(&result)?)
                     .with_context(|| format!("can't write {}", path.display()))?;
             }
         }
     }
-    Ok(report_failures(&figures))
+    Ok(report_failures(&result))
 }
 
 /// Says what failed, if anything did. True if nothing did.
-pub(crate) fn report_failures(figures: &Figures) -> bool {
-    if figures.failed > 0 {
+pub(crate) fn report_failures(result: &RunResult) -> bool {
+    if result.failed > 0 {
         eprintln!(
             "{} operations FAILED, so the figures do not count. The first ones:",
-            figures.failed
+            result.failed
         );
-        for failure in &figures.failures {
+        for failure in &result.failures {
             eprintln!("  {failure}");
         }
     }
-    figures.failed == 0
+    result.failed == 0
 }

@@ -4,18 +4,18 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::comparison::Comparison;
-use crate::figures::Figures;
-use crate::pair::{median, median_cells};
+use crate::comparison::ComparisonArgs;
+use crate::measurement::RunResult;
+use crate::pair::{median_by, median_cells};
 use crate::plan::{Load, Mix, Plan, report_failures};
-use crate::servers::{Server, Site};
+use crate::servers::{Server, WorkDir};
 use crate::{disk, drive, table};
 
 /// `trellis-bench side-by-side`
 #[derive(Debug, Args)]
 pub(crate) struct SideBySideArgs {
     #[command(flatten)]
-    comparison: Comparison,
+    comparison: ComparisonArgs,
     /// The `beanstalkd` binary.
     #[arg(long, default_value = "beanstalkd")]
     beanstalkd: PathBuf,
@@ -87,7 +87,7 @@ const SCENARIOS: &[Scenario] = &[
 ];
 
 /// The servers that are compared.
-const SUBJECTS: &[&str] = &[
+const SERVER_NAMES: &[&str] = &[
     "beanstalkd, no log",
     "beanstalkd -b",
     "beanstalkd -b -f0",
@@ -100,12 +100,12 @@ const SYNCED: usize = 2;
 /// Measures every server under every load and prints one table for each load. False if an operation failed.
 pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
     let comparison = &args.comparison;
-    let site = Site::new(&comparison.data_dir)?;
+    let work_dir = WorkDir::new(&comparison.data_dir)?;
     println!(
         "data in {}, where writing and syncing 4 KiB takes {} (median); {} cores; {}-byte bodies; \
          {} rounds of {} s, each server in turn",
         comparison.data_dir.display(),
-        table::duration(disk::probe(&comparison.data_dir)?.p50_us),
+        table::format_micros(disk::probe(&comparison.data_dir)?.p50_us),
         std::thread::available_parallelism()?,
         comparison.body_bytes,
         comparison.rounds,
@@ -117,37 +117,38 @@ pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
         comparison.nodes
     );
 
-    let mut sound = true;
-    let mut everything = serde_json::Map::new();
-    for scenario in SCENARIOS
-        .iter()
-        .filter(|it| args.only.as_ref().is_none_or(|word| it.name.contains(word)))
-    {
-        let rounds = measure(args, scenario, &site, &mut sound)?;
+    let mut all_succeeded = true;
+    let mut report = serde_json::Map::new();
+    for scenario in SCENARIOS.iter().filter(|item| {
+        args.only
+            .as_ref()
+            .is_none_or(|filter| item.name.contains(filter))
+    }) {
+        let rounds = measure(args, scenario, &work_dir, &mut all_succeeded)?;
         print_scenario(scenario, &rounds);
-        let named = SUBJECTS
+        let by_server = SERVER_NAMES
             .iter()
             .map(|name| (*name).to_owned())
             .zip(rounds.iter().map(serde_json::to_value));
-        let named: Result<serde_json::Map<_, _>, _> = named
-            .map(|(name, value)| value.map(|it| (name, it)))
+        let by_server: Result<serde_json::Map<_, _>, _> = by_server
+            .map(|(name, value)| value.map(|item| (name, item)))
             .collect();
-        everything.insert(scenario.name.to_owned(), named?.into());
+        report.insert(scenario.name.to_owned(), by_server?.into());
     }
-    comparison.write(&everything)?;
-    Ok(sound)
+    comparison.write_json(&report)?;
+    Ok(all_succeeded)
 }
 
 /// All rounds of one load, by subject. The servers are new, so that no load meets what another left behind.
 fn measure(
     args: &SideBySideArgs,
     scenario: &Scenario,
-    site: &Site,
-    sound: &mut bool,
-) -> anyhow::Result<Vec<Vec<Figures>>> {
+    work_dir: &WorkDir,
+    all_succeeded: &mut bool,
+) -> anyhow::Result<Vec<Vec<RunResult>>> {
     let comparison = &args.comparison;
     let beanstalkd = |name: &str, flags: &[&str]| {
-        Server::beanstalkd(&args.beanstalkd, flags, &site.launch(name)?)
+        Server::beanstalkd(&args.beanstalkd, flags, &work_dir.launcher(name)?)
     };
     let servers = [
         beanstalkd("beanstalkd", &[])?,
@@ -156,7 +157,7 @@ fn measure(
         Server::trellis(
             &comparison.trellis,
             comparison.nodes,
-            &site.launch("trellis")?,
+            &work_dir.launcher("trellis")?,
         )?,
     ];
 
@@ -166,39 +167,46 @@ fn measure(
     };
     let mut rounds = vec![Vec::new(); servers.len()];
     for _ in 0..comparison.rounds.max(1) {
-        for (server, figures) in servers.iter().zip(&mut rounds) {
-            let found = drive::run(&Plan::new(&server.targets, &load, &server.pids())?)?;
-            *sound &= report_failures(&found);
-            figures.push(found);
+        for (server, results) in servers.iter().zip(&mut rounds) {
+            let result = drive::run(&Plan::new(&server.targets, &load, &server.pids())?)?;
+            *all_succeeded &= report_failures(&result);
+            results.push(result);
         }
     }
     Ok(rounds)
 }
 
-fn print_scenario(scenario: &Scenario, rounds: &[Vec<Figures>]) {
-    let per_second = |subject: usize| median(&rounds[subject], |it| it.per_second);
-    let rows = SUBJECTS.iter().enumerate().map(|(subject, name)| {
-        let figures = &rounds[subject];
+fn print_scenario(scenario: &Scenario, rounds: &[Vec<RunResult>]) {
+    let per_second = |index: usize| median_by(&rounds[index], |round| round.per_second);
+    let rows = SERVER_NAMES.iter().enumerate().map(|(index, name)| {
+        let results = &rounds[index];
         let mut row = vec![(*name).to_owned()];
-        row.extend(median_cells(figures));
-        for base in [NO_LOG, SYNCED] {
+        row.extend(median_cells(results));
+        for baseline in [NO_LOG, SYNCED] {
             // In an open loop all do as much as they are asked to; their latency tells them apart.
             row.push(match scenario.rate {
-                None => format!("{:.2}", per_second(subject) / per_second(base)),
+                None => format!("{:.2}", per_second(index) / per_second(baseline)),
                 Some(_) => String::new(),
             });
         }
-        let put = |it: &Figures| it.latency.get("put").map_or(f64::NAN, |put| put.p50_us);
-        row.push(table::duration(median(figures, put)));
-        let server = median(figures, |it| it.server_cpu_cores.unwrap_or(f64::NAN));
-        row.push(format!("{server:.2}"));
-        let busiest = |it: &Figures| it.own_cpu_by_thread.iter().copied().fold(0.0, f64::max);
-        row.push(format!("{:.0} %", 100.0 * median(figures, busiest)));
-        row.push(format!("{:.1}", median(figures, |it| it.load_average)));
+        let put = |round: &RunResult| round.latency.get("put").map_or(f64::NAN, |put| put.p50_us);
+        row.push(table::format_micros(median_by(results, put)));
+        let server_cores = median_by(results, |round| round.server_cpu_cores.unwrap_or(f64::NAN));
+        row.push(format!("{server_cores:.2}"));
+        let busiest_thread =
+            |round: &RunResult| round.own_cpu_by_thread.iter().copied().fold(0.0, f64::max);
+        row.push(format!(
+            "{:.0} %",
+            100.0 * median_by(results, busiest_thread)
+        ));
+        row.push(format!(
+            "{:.1}",
+            median_by(results, |round| round.load_average)
+        ));
         row
     });
     println!("{}", scenario.name);
-    let head = [
+    let header = [
         "",
         "per second",
         "p50",
@@ -211,5 +219,5 @@ fn print_scenario(scenario: &Scenario, rounds: &[Vec<Figures>]) {
         "bench thread",
         "load",
     ];
-    println!("{}", table::grid(&head, rows));
+    println!("{}", table::format_table(&header, rows));
 }

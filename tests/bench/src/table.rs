@@ -2,72 +2,72 @@
 
 use std::fmt::Write;
 
-use crate::figures::{Figures, Latency};
+use crate::measurement::{Latency, RunResult};
 use crate::plan::Mix;
 
 /// One run: a headline, and a line for each step.
-pub(crate) fn of_run(figures: &Figures) -> String {
+pub(crate) fn format_run(result: &RunResult) -> String {
     let mut text = String::new();
-    let loop_kind = match figures.rate {
+    let loop_kind = match result.rate {
         Some(rate) => format!("open loop at {rate}/s, latency from when due"),
         None => "closed loop".to_owned(),
     };
     let _ = writeln!(
         text,
         "{}: {} connections × {} in flight, {}-byte bodies, {} tubes, {} s after {} s warm-up, {loop_kind}",
-        figures.targets.join(" "),
-        figures.connections,
-        figures.depth,
-        figures.body_bytes,
-        figures.tubes,
-        figures.seconds,
-        figures.warm_up_seconds,
+        result.targets.join(" "),
+        result.connections,
+        result.depth,
+        result.body_bytes,
+        result.tubes,
+        result.seconds,
+        result.warm_up_seconds,
     );
-    let rows = figures.latency.iter().map(|(step, latency)| {
+    let rows = result.latency.iter().map(|(step, latency)| {
         let mut row = vec![(*step).to_owned(), latency.count.to_string()];
         row.extend(latency_cells(latency));
         row
     });
-    text += &grid(
+    text += &format_table(
         &["step", "count", "mean", "p50", "p90", "p99", "p99.9", "max"],
         rows,
     );
     let _ = writeln!(
         text,
         "{:.0} operations/s, {} failed; {}",
-        figures.per_second,
-        figures.failed,
-        cpu(figures)
+        result.per_second,
+        result.failed,
+        format_cpu(result)
     );
     text
 }
 
 /// Who used how much CPU, and what else the machine did.
-pub(crate) fn cpu(figures: &Figures) -> String {
-    let threads: Vec<_> = figures
+pub(crate) fn format_cpu(result: &RunResult) -> String {
+    let threads: Vec<_> = result
         .own_cpu_by_thread
         .iter()
         .map(|share| format!("{:.0} %", share * 100.0))
         .collect();
-    let server = match figures.server_cpu_cores {
+    let server = match result.server_cpu_cores {
         Some(cores) => format!(", server {cores:.2} cores"),
         None => String::new(),
     };
     format!(
         "benchmark's threads {} of a core{server}; load average {:.2}",
         threads.join(", "),
-        figures.load_average
+        result.load_average
     )
 }
 
 /// The step whose latency stands for the whole operation.
-pub(crate) fn main_latency(figures: &Figures) -> Option<&Latency> {
-    let step = match figures.mix {
+pub(crate) fn main_latency(result: &RunResult) -> Option<&Latency> {
+    let step = match result.mix {
         Mix::Put => "put",
         Mix::Cycle => "cycle",
         Mix::Delivery => "delivery",
     };
-    figures.latency.get(step)
+    result.latency.get(step)
 }
 
 fn latency_cells(latency: &Latency) -> [String; 6] {
@@ -79,11 +79,11 @@ fn latency_cells(latency: &Latency) -> [String; 6] {
         latency.p999_us,
         latency.max_us,
     ]
-    .map(duration)
+    .map(format_micros)
 }
 
 /// Microseconds, in a unit in which they are easily read.
-pub(crate) fn duration(micros: f64) -> String {
+pub(crate) fn format_micros(micros: f64) -> String {
     if micros < 1_000.0 {
         format!("{micros:.0} µs")
     } else if micros < 1_000_000.0 {
@@ -94,7 +94,7 @@ pub(crate) fn duration(micros: f64) -> String {
 }
 
 /// A Markdown table whose columns line up in a terminal as well.
-pub(crate) fn grid(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+pub(crate) fn format_table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let rows: Vec<Vec<String>> = rows.collect();
     let width = |column: usize| {
         let cells = rows
@@ -102,12 +102,12 @@ pub(crate) fn grid(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> St
             .filter_map(|row| row.get(column))
             .map(|cell| cell.chars().count());
         cells
-            .chain([head[column].chars().count(), 3])
+            .chain([header[column].chars().count(), 3])
             .max()
             .unwrap_or(3)
     };
-    let widths: Vec<usize> = (0..head.len()).map(width).collect();
-    let line = |cells: &[String]| {
+    let widths: Vec<usize> = (0..header.len()).map(width).collect();
+    let format_row = |cells: &[String]| {
         let mut text = String::from("|");
         for (column, width) in widths.iter().enumerate() {
             let cell = cells.get(column).map_or("", String::as_str);
@@ -120,8 +120,8 @@ pub(crate) fn grid(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> St
         }
         text + "\n"
     };
-    let head: Vec<String> = head.iter().map(|word| (*word).to_owned()).collect();
-    let mut text = line(&head);
+    let header: Vec<String> = header.iter().map(|title| (*title).to_owned()).collect();
+    let mut text = format_row(&header);
     text.push('|');
     for (column, width) in widths.iter().enumerate() {
         let dashes = "-".repeat(width - 1);
@@ -133,7 +133,7 @@ pub(crate) fn grid(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> St
     }
     text.push('\n');
     for row in &rows {
-        text += &line(row);
+        text += &format_row(row);
     }
     text
 }
@@ -154,6 +154,6 @@ mod tests {
 | put      |   12 µs |
 | delivery | 1.50 ms |
 ";
-        assert_eq!(grid(&["step", "mean"], rows.into_iter()), expected);
+        assert_eq!(format_table(&["step", "mean"], rows.into_iter()), expected);
     }
 }

@@ -12,24 +12,27 @@ impl Beanstalkd {
     fn start(flags: &[&str]) -> Self {
         let command = ServerCommand {
             program: "beanstalkd".into(),
-            first: Vec::new(),
+            leading_args: Vec::new(),
             flags: flags.iter().map(ToString::to_string).collect(),
-            always_stores: false,
-            more: |_| Vec::new(),
+            always_persistent: false,
+            port_args: |_| Vec::new(),
         };
         Self(Server::start(command).expect("beanstalkd is installed (make test installs it)"))
     }
 
     fn stat(&self, key: &str) -> u64 {
-        let mut stream = TcpStream::connect(self.0.address()).expect("it listens");
-        stream.write_all(b"stats\r\n").expect("it takes a line");
+        let mut stream =
+            TcpStream::connect(self.0.address()).expect("beanstalkd accepts the connection");
+        stream
+            .write_all(b"stats\r\n")
+            .expect("the request is written");
         let mut reply = BufReader::new(stream);
-        let mut head = String::new();
-        reply.read_line(&mut head).expect("it answers");
-        let length = head
+        let mut header = String::new();
+        reply.read_line(&mut header).expect("beanstalkd replies");
+        let length = header
             .trim_end()
             .strip_prefix("OK ")
-            .and_then(|it| it.parse().ok())
+            .and_then(|text| text.parse().ok())
             .expect("OK and a length");
         let mut yaml = vec![0; length];
         reply.read_exact(&mut yaml).expect("the whole document");
@@ -66,13 +69,13 @@ fn json(output: &Output) -> serde_json::Value {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    serde_json::from_slice(&output.stdout).expect("JSON and nothing else")
+    serde_json::from_slice(&output.stdout).expect("the output is only JSON")
 }
 
 #[test]
-fn every_put_that_is_counted_was_made() {
+fn every_counted_put_reached_the_server() {
     let server = Beanstalkd::start(&[]);
-    let figures = json(&bench(
+    let result = json(&bench(
         &server,
         &[
             "--mix",
@@ -88,32 +91,30 @@ fn every_put_that_is_counted_was_made() {
         ],
     ));
 
-    let counted = figures["latency"]["put"]["count"]
-        .as_u64()
-        .expect("a count");
-    let made = server.stat("total-jobs");
+    let counted = result["latency"]["put"]["count"].as_u64().expect("a count");
+    let inserted = server.stat("total-jobs");
     // The last put of each place in flight may be answered after the time is over.
     assert!(
-        counted > 0 && counted <= made && made <= counted + 8 * 4,
-        "counted {counted}, made {made}"
+        counted > 0 && counted <= inserted && inserted <= counted + 8 * 4,
+        "counted {counted}, made {inserted}"
     );
-    assert_eq!(figures["failed"], 0);
+    assert_eq!(result["failed"], 0);
     assert_eq!(
-        figures["own_cpu_by_thread"].as_array().map(Vec::len),
+        result["own_cpu_by_thread"].as_array().map(Vec::len),
         Some(2)
     );
 }
 
 #[test]
-fn cycles_leave_nothing_behind() {
+fn cycles_leave_no_jobs() {
     let server = Beanstalkd::start(&[]);
-    let figures = json(&bench(
+    let result = json(&bench(
         &server,
         &["--mix", "cycle", "-c", "4", "--depth", "3"],
     ));
     assert!(
-        figures["latency"]["cycle"]["count"].as_u64() > Some(0),
-        "{figures}"
+        result["latency"]["cycle"]["count"].as_u64() > Some(0),
+        "{result}"
     );
     assert_eq!(
         server.stat("current-jobs-ready") + server.stat("current-jobs-reserved"),
@@ -123,14 +124,14 @@ fn cycles_leave_nothing_behind() {
 }
 
 #[test]
-fn deliveries_go_to_workers_that_wait() {
+fn deliveries_reach_waiting_workers() {
     let server = Beanstalkd::start(&[]);
-    let figures = json(&bench(&server, &["--mix", "delivery", "-c", "4"]));
+    let result = json(&bench(&server, &["--mix", "delivery", "-c", "4"]));
     assert!(
-        figures["latency"]["delivery"]["count"].as_u64() > Some(0),
-        "{figures}"
+        result["latency"]["delivery"]["count"].as_u64() > Some(0),
+        "{result}"
     );
-    assert_eq!(figures["connections"], 8, "a producer and a worker each");
+    assert_eq!(result["connections"], 8, "a producer and a worker each");
     assert_eq!(
         server.stat("current-jobs-ready") + server.stat("current-jobs-reserved"),
         0
@@ -138,18 +139,16 @@ fn deliveries_go_to_workers_that_wait() {
 }
 
 #[test]
-fn an_open_loop_sends_as_much_as_it_was_asked_to() {
+fn an_open_loop_sends_at_the_requested_rate() {
     let server = Beanstalkd::start(&[]);
-    let figures = json(&bench(
+    let result = json(&bench(
         &server,
         &["--mix", "put", "-c", "4", "--rate", "1000"],
     ));
-    let counted = figures["latency"]["put"]["count"]
-        .as_u64()
-        .expect("a count");
+    let counted = result["latency"]["put"]["count"].as_u64().expect("a count");
     assert_eq!(
         counted, 500,
-        "half a second at 1000 a second, however late an answer was"
+        "0.5 s at 1,000 per second is 500 puts, however late their replies were"
     );
     assert_eq!(server.stat("total-jobs"), 500);
 }
@@ -159,9 +158,9 @@ fn a_failed_operation_fails_the_run() {
     let server = Beanstalkd::start(&["-z", "100"]);
     let output = bench(&server, &["--mix", "put", "-c", "2", "--body-bytes", "101"]);
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
-        said.contains("FAILED") && said.contains("JobTooBig"),
-        "{said}"
+        stderr.contains("FAILED") && stderr.contains("JobTooBig"),
+        "{stderr}"
     );
 }

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long anything here may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Takes the place of `trellis local` with one node.
-const CLUSTER: &str = r#"#!/bin/sh
+const FAKE_TRELLIS: &str = r#"#!/bin/sh
 [ "$1" = local ] || { echo 'no trellis'; exit; }
 while [ $# -gt 0 ]; do
     case $1 in
@@ -25,22 +25,22 @@ echo $$ >"$dir/node-0/pid"
 exec beanstalkd -l 127.0.0.1 -p "$port" -b "$dir/node-0"
 "#;
 
-struct Comparison {
-    folder: tempfile::TempDir,
+struct Fixture {
+    dir: tempfile::TempDir,
 }
 
-impl Comparison {
+impl Fixture {
     fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let cluster = folder.path().join("trellis");
-        std::fs::write(&cluster, CLUSTER).expect("it is written");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let cluster = dir.path().join("trellis");
+        std::fs::write(&cluster, FAKE_TRELLIS).expect("the script is written");
         std::fs::set_permissions(&cluster, std::fs::Permissions::from_mode(0o755))
-            .expect("it may be run");
-        Self { folder }
+            .expect("the script is made executable");
+        Self { dir }
     }
 
     fn data_dir(&self) -> std::path::PathBuf {
-        self.folder.path().join("data")
+        self.dir.path().join("data")
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -49,7 +49,7 @@ impl Comparison {
             .args(["peers", "--peers", "beanstalkd-log", "--nodes", "1"])
             .args(["--no-syncs", "--warm-up", "0", "--rounds", "1"])
             .arg("--trellis")
-            .arg(self.folder.path().join("trellis"))
+            .arg(self.dir.path().join("trellis"))
             .arg("--data-dir")
             .arg(self.data_dir())
             .args(args);
@@ -57,20 +57,21 @@ impl Comparison {
     }
 
     /// Processes that were told of the folder in which servers run.
-    fn servers(&self) -> Vec<String> {
-        let runs = format!("{}/run-", self.data_dir().display());
+    fn running_servers(&self) -> Vec<String> {
+        let work_dir_prefix = format!("{}/run-", self.data_dir().display());
         let processes = std::fs::read_dir("/proc").expect("/proc").flatten();
         processes
             .filter_map(|process| {
-                let told = std::fs::read(process.path().join("cmdline")).ok()?;
-                let told = String::from_utf8_lossy(&told).replace('\0', " ");
-                (told.contains("beanstalkd") && told.contains(&runs)).then_some(told)
+                let command_line = std::fs::read(process.path().join("cmdline")).ok()?;
+                let command_line = String::from_utf8_lossy(&command_line).replace('\0', " ");
+                (command_line.contains("beanstalkd") && command_line.contains(&work_dir_prefix))
+                    .then_some(command_line)
             })
             .collect()
     }
 
     /// Folders in which servers ran.
-    fn folders(&self) -> Vec<String> {
+    fn work_dirs(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.data_dir()).into_iter().flatten();
         entries
             .flatten()
@@ -80,17 +81,20 @@ impl Comparison {
     }
 }
 
-fn wait_until(what: &str, mut is_so: impl FnMut() -> Result<(), String>) {
-    let begun = Instant::now();
-    while let Err(last) = is_so() {
-        assert!(begun.elapsed() < PATIENCE, "{what}; last seen: {last}");
+fn wait_until(description: &str, mut check: impl FnMut() -> Result<(), String>) {
+    let start = Instant::now();
+    while let Err(last_state) = check() {
+        assert!(
+            start.elapsed() < TIMEOUT,
+            "{description}; last seen: {last_state}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-fn ended(child: &mut Child) {
+fn wait_for_exit(child: &mut Child) {
     wait_until("the benchmark ends", || {
-        match child.try_wait().expect("it is a child") {
+        match child.try_wait().expect("the child's status is readable") {
             Some(_) => Ok(()),
             None => Err("it runs".to_owned()),
         }
@@ -98,85 +102,85 @@ fn ended(child: &mut Child) {
 }
 
 #[test]
-fn nothing_is_left_of_a_run_that_is_interrupted_or_killed() {
+fn an_interrupted_or_killed_run_leaves_no_processes_or_directories() {
     for signal in [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL] {
-        let comparison = Comparison::new();
-        let mut run = comparison
+        let fixture = Fixture::new();
+        let mut run = fixture
             .command(&["--loads", "put:2", "--seconds", "600"])
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .expect("the benchmark starts");
         wait_until("both servers run", || {
-            let running = comparison.servers();
+            let running = fixture.running_servers();
             (running.len() == 2)
                 .then_some(())
                 .ok_or(format!("{running:?}"))
         });
 
-        kill_process(Pid::from_child(&run), signal).expect("it is alive");
-        ended(&mut run);
-        let left = || (comparison.servers(), comparison.folders());
+        kill_process(Pid::from_child(&run), signal).expect("the benchmark is still running");
+        wait_for_exit(&mut run);
+        let leftovers = || (fixture.running_servers(), fixture.work_dirs());
         if signal != Signal::KILL {
-            let (servers, folders) = left();
+            let (servers, dirs) = leftovers();
             assert!(
-                servers.is_empty() && folders.is_empty(),
-                "{signal:?}: {servers:?} {folders:?}"
+                servers.is_empty() && dirs.is_empty(),
+                "{signal:?}: {servers:?} {dirs:?}"
             );
         }
-        wait_until("nothing is left", || match left() {
-            (servers, folders) if servers.is_empty() && folders.is_empty() => Ok(()),
-            left => Err(format!("{signal:?}: {left:?}")),
+        wait_until("nothing is left", || match leftovers() {
+            (servers, dirs) if servers.is_empty() && dirs.is_empty() => Ok(()),
+            leftovers => Err(format!("{signal:?}: {leftovers:?}")),
         });
     }
 }
 
 #[test]
-fn a_load_that_fails_is_no_result_and_the_rest_goes_on() {
-    let comparison = Comparison::new();
+fn a_failed_load_has_no_ratio_and_the_next_load_runs() {
+    let fixture = Fixture::new();
     // beanstalkd takes no body above 65,535 bytes.
-    let output: Output = comparison
+    let output: Output = fixture
         .command(&["--loads", "put:2:1:70000 put:2", "--seconds", "0.3"])
         .output()
         .expect("the benchmark runs");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{stdout}");
     assert!(
-        said.contains("put:2:1:70000: Trellis is no ratio"),
-        "{said}"
+        stdout.contains("put:2:1:70000: Trellis is no ratio"),
+        "{stdout}"
     );
     assert!(
-        said.contains("2 loads measured, 1 of them without a failed operation; 0 not measured"),
-        "{said}"
+        stdout.contains("2 loads measured, 1 of them without a failed operation; 0 not measured"),
+        "{stdout}"
     );
-    assert_eq!(comparison.folders(), Vec::<String>::new());
+    assert_eq!(fixture.work_dirs(), Vec::<String>::new());
 }
 
 #[test]
-fn a_server_that_does_not_start_is_told_and_the_rest_goes_on() {
-    let comparison = Comparison::new();
-    let broken = comparison.folder.path().join("trellis");
-    let once = comparison.folder.path().join("tried");
-    let script = CLUSTER.replace(
+fn a_failed_server_start_is_reported_and_the_next_load_runs() {
+    let fixture = Fixture::new();
+    let script_path = fixture.dir.path().join("trellis");
+    let marker = fixture.dir.path().join("tried");
+    let script = FAKE_TRELLIS.replace(
         "mkdir -p",
         &format!(
             "[ -e {0} ] || {{ touch {0}; exit 3; }}\nmkdir -p",
-            once.display()
+            marker.display()
         ),
     );
-    std::fs::write(broken, script).expect("it is written");
-    let output = comparison
+    std::fs::write(script_path, script).expect("the script is written");
+    let output = fixture
         .command(&["--loads", "put:1 put:2", "--seconds", "0.3"])
         .output()
         .expect("the benchmark runs");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{stdout}");
     assert!(
-        said.contains("not measured: put:1 of beanstalkd -b: trellis ended at once"),
-        "{said}"
+        stdout.contains("not measured: put:1 of beanstalkd -b: trellis ended at once"),
+        "{stdout}"
     );
     assert!(
-        said.contains("1 loads measured, 1 of them without a failed operation; 1 not measured"),
-        "{said}"
+        stdout.contains("1 loads measured, 1 of them without a failed operation; 1 not measured"),
+        "{stdout}"
     );
 }

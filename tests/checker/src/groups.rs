@@ -7,73 +7,79 @@ use trellis_types::{GroupId, JobId, TubeName};
 
 use crate::{
     Operation,
-    history::{Call, Group, Reply},
+    history::{Call, GroupLayout, Reply},
 };
 
 /// Who owns what, for the whole history.
 #[derive(Debug)]
-pub(crate) struct Groups {
+pub(crate) struct GroupMap {
     all: Vec<GroupId>,
-    nodes: HashMap<String, GroupId>,
-    owners: HashMap<TubeName, Vec<GroupId>>,
+    node_groups: HashMap<String, GroupId>,
+    tube_owners: HashMap<TubeName, Vec<GroupId>>,
 }
 
-impl Groups {
-    pub(crate) fn new(groups: &[Group]) -> Self {
-        let numbers = (0..).map(GroupId);
-        let mut all: Vec<_> = numbers.clone().take(groups.len()).collect();
+impl GroupMap {
+    pub(crate) fn new(groups: &[GroupLayout]) -> Self {
+        let group_ids = (0..).map(GroupId);
+        let mut all: Vec<_> = group_ids.clone().take(groups.len()).collect();
         if all.is_empty() {
             all.push(GroupId(0));
         }
-        let (mut nodes, mut owners) = (HashMap::new(), HashMap::new());
-        for (number, group) in numbers.zip(groups) {
+        let (mut node_groups, mut tube_owners) = (HashMap::new(), HashMap::new());
+        for (group_id, group) in group_ids.zip(groups) {
             let all = group.nodes.iter().chain(&group.others);
-            nodes.extend(all.map(|node| (node.clone(), number)));
+            node_groups.extend(all.map(|node| (node.clone(), group_id)));
             for tube in &group.tubes {
-                let owners: &mut Vec<_> = owners.entry(tube.clone()).or_default();
-                owners.push(number);
+                let tube_owners: &mut Vec<_> = tube_owners.entry(tube.clone()).or_default();
+                tube_owners.push(group_id);
             }
         }
-        Self { all, nodes, owners }
+        Self {
+            all,
+            node_groups,
+            tube_owners,
+        }
     }
 
     pub(crate) fn all(&self) -> &[GroupId] {
         &self.all
     }
 
-    pub(crate) fn are_several(&self) -> bool {
+    pub(crate) fn is_sharded(&self) -> bool {
         self.all.len() > 1
     }
 
     /// `None` for what hands clients on to any node.
-    pub(crate) fn of_node(&self, node: &str) -> Option<GroupId> {
-        match self.are_several() {
-            true => self.nodes.get(node).copied(),
+    pub(crate) fn group_of(&self, node: &str) -> Option<GroupId> {
+        match self.is_sharded() {
+            true => self.node_groups.get(node).copied(),
             false => Some(GroupId(0)),
         }
     }
 
     /// Those that owned a tube at some time.
     pub(crate) fn owners(&self, tube: &TubeName) -> &[GroupId] {
-        self.owners.get(tube).map_or(&self.all[..1], Vec::as_slice)
+        self.tube_owners
+            .get(tube)
+            .map_or(&self.all[..1], Vec::as_slice)
     }
 
     /// Whether a reserve from these tubes concerns several groups whatever was placed where.
-    pub(crate) fn are_spanned(&self, tubes: &[TubeName]) -> bool {
-        let fixed = tubes.iter().filter_map(|tube| match self.owners(tube) {
-            [one] => Some(*one),
+    pub(crate) fn spans_groups(&self, tubes: &[TubeName]) -> bool {
+        let sole_owners = tubes.iter().filter_map(|tube| match self.owners(tube) {
+            [owner] => Some(*owner),
             _ => None,
         });
-        let fixed: Vec<_> = fixed.collect();
-        fixed.iter().any(|group| *group != fixed[0])
+        let sole_owners: Vec<_> = sole_owners.collect();
+        sole_owners.iter().any(|group| *group != sole_owners[0])
     }
 
     /// Groups of which one, or each, had to answer.
-    pub(crate) fn concerned(&self, op: &Operation) -> Vec<GroupId> {
-        if !self.are_several() {
+    pub(crate) fn involved(&self, op: &Operation) -> Vec<GroupId> {
+        if !self.is_sharded() {
             return self.all.clone();
         }
-        if let Some(job) = op.call.job().or_else(|| told(op)) {
+        if let Some(job) = op.call.job().or_else(|| job_in_reply(op)) {
             return vec![job.group()];
         }
         let mut groups: Vec<_> = match &op.call {
@@ -92,19 +98,20 @@ impl Groups {
     }
 
     /// The group whose log carried an operation that was acknowledged and went through one, if that is sure.
-    pub(crate) fn carried(&self, op: &Operation) -> Option<GroupId> {
+    pub(crate) fn committed_by(&self, op: &Operation) -> Option<GroupId> {
         // Who waits in several groups and gets nothing has only looked.
-        let looked = matches!(op.call, Call::Reserve { .. }) && told(op).is_none();
-        match &*self.concerned(op) {
-            [one] if !(looked && self.are_several()) => Some(*one),
+        let is_empty_reserve =
+            matches!(op.call, Call::Reserve { .. }) && job_in_reply(op).is_none();
+        match &*self.involved(op) {
+            [group] if !(is_empty_reserve && self.is_sharded()) => Some(*group),
             _ => None,
         }
     }
 }
 
 /// The job that an answer names.
-fn told(op: &Operation) -> Option<JobId> {
-    match op.answer()? {
+fn job_in_reply(op: &Operation) -> Option<JobId> {
+    match op.reply()? {
         Reply::Inserted { job } | Reply::Reserved { job, .. } | Reply::Found { job, .. } => {
             Some(*job)
         }

@@ -54,10 +54,10 @@ impl Invariant {
     ];
 
     /// What is decided besides if several groups share their tubes.
-    pub const OF_GROUPS: [Self; 4] = [Self::G4, Self::G5, Self::G7, Self::G9];
+    pub const SHARDED: [Self; 4] = [Self::G4, Self::G5, Self::G7, Self::G9];
 
     /// All that this checker decides of any history.
-    pub const ALL: [Self; 15] = [
+    pub const CORE: [Self; 15] = [
         Self::I1,
         Self::I2,
         Self::I3,
@@ -76,7 +76,7 @@ impl Invariant {
     ];
 
     /// What is promised, in one sentence.
-    pub fn promise(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Self::I1 => "an acknowledged put is never lost",
             Self::I2 => "a job whose delete was acknowledged never comes back",

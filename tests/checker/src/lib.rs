@@ -25,6 +25,7 @@
 //! only within bounds have several.
 
 pub mod checks;
+mod display;
 mod groups;
 pub mod history;
 mod invariant;
@@ -32,11 +33,10 @@ mod model;
 mod partition;
 mod run;
 mod search;
-mod slice;
-mod standstill;
+mod stalls;
 mod verdict;
 pub mod workload;
 
 pub use invariant::Invariant;
-pub use run::{BadHistory, Connection, Operation, Outcome, Run};
+pub use run::{Connection, HistoryError, Operation, Outcome, Run};
 pub use verdict::{Coverage, Finding, Verdict, check};

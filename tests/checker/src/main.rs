@@ -29,42 +29,42 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(64);
     }
-    let mut worst = 0;
+    let mut exit_code = 0;
     for file in &files {
-        let code = match verdict(Path::new(file)) {
-            Ok(verdict) => tell(file, &verdict, json),
-            Err(words) => {
-                eprintln!("trellis-check: {file}: {words}");
+        let code = match check_file(Path::new(file)) {
+            Ok(verdict) => print_verdict(file, &verdict, json),
+            Err(message) => {
+                eprintln!("trellis-check: {file}: {message}");
                 2
             }
         };
         // A broken promise is worse than a run that proves nothing.
-        worst = match (worst, code) {
+        exit_code = match (exit_code, code) {
             (1, _) | (_, 1) => 1,
-            (worst, code) => worst.max(code),
+            (exit_code, code) => exit_code.max(code),
         };
     }
-    ExitCode::from(worst)
+    ExitCode::from(exit_code)
 }
 
-fn verdict(file: &Path) -> Result<Verdict, String> {
+fn check_file(file: &Path) -> Result<Verdict, String> {
     let records = history::read_file(file).map_err(|error| error.to_string())?;
     check(records).map_err(|error| error.to_string())
 }
 
-fn tell(file: &str, verdict: &Verdict, json: bool) -> u8 {
+fn print_verdict(file: &str, verdict: &Verdict, json: bool) -> u8 {
     let mut out = io::stdout().lock();
     let text = if json {
-        let told =
-            serde_json::json!({ "file": file, "sound": verdict.is_sound(), "verdict": verdict });
-        format!("{told}\n")
+        let report =
+            serde_json::json!({ "file": file, "sound": verdict.passed(), "verdict": verdict });
+        format!("{report}\n")
     } else {
         format!("{file}\n{verdict}")
     };
     // Whoever closed the pipe is not interested.
     let _ = out.write_all(text.as_bytes());
     match verdict {
-        verdict if verdict.is_sound() => 0,
+        verdict if verdict.passed() => 0,
         verdict if verdict.findings.is_empty() => 2,
         _ => 1,
     }

@@ -7,14 +7,14 @@ use trellis_types::{JobId, TubeName};
 use crate::{
     Operation, Run,
     history::{Body, Call, JobStats, Nanos, Reply, SECOND},
-    model::{Act, Facts, Head},
+    model::{Head, JobParams, ModelOp},
     search::Step,
 };
 
 /// Everything that concerns one job.
 #[derive(Debug)]
-pub(crate) struct JobFile {
-    pub(crate) facts: Facts,
+pub(crate) struct JobHistory {
+    pub(crate) params: JobParams,
     pub(crate) tube: TubeName,
     /// The operation that put it.
     pub(crate) put: usize,
@@ -24,42 +24,42 @@ pub(crate) struct JobFile {
 
 /// Everything that concerns a tube as a whole.
 #[derive(Debug, Default)]
-pub(crate) struct TubeFile {
+pub(crate) struct TubeHistory {
     /// Its jobs, by place in [`Plan::jobs`].
     pub(crate) jobs: Vec<usize>,
     /// Operations that concern no single job.
     pub(crate) ops: Vec<usize>,
     /// When reserves were asked that nobody saw an answer of.
-    pub(crate) ghosts: Vec<Nanos>,
+    pub(crate) unseen_reserves: Vec<Nanos>,
     /// When puts were asked whose job nobody ever saw.
-    pub(crate) strangers: Vec<Nanos>,
+    pub(crate) unseen_puts: Vec<Nanos>,
 }
 
 /// The history, sorted.
 #[derive(Debug)]
-pub(crate) struct Plan {
-    pub(crate) jobs: Vec<JobFile>,
+pub(crate) struct Partition {
+    pub(crate) jobs: Vec<JobHistory>,
     pub(crate) by_id: HashMap<u64, usize>,
-    pub(crate) tubes: BTreeMap<TubeName, TubeFile>,
+    pub(crate) tubes: BTreeMap<TubeName, TubeHistory>,
     /// Since when each session may be over.
-    pub(crate) ends: HashMap<u64, Nanos>,
+    pub(crate) alive_until: HashMap<u64, Nanos>,
     /// Jobs by the node whose final state tells of them, for each final state.
-    finals: Vec<HashMap<u64, JobStats>>,
+    final_jobs: Vec<HashMap<u64, JobStats>>,
 }
 
-impl Plan {
+impl Partition {
     pub(crate) fn new(run: &Run) -> Self {
-        let mut plan = Self {
+        let mut partition = Self {
             jobs: Vec::new(),
             by_id: HashMap::new(),
             tubes: BTreeMap::new(),
-            ends: run
+            alive_until: run
                 .connections
                 .iter()
                 .map(|(id, connection)| (*id, connection.alive_until))
                 .collect(),
-            finals: run
-                .finals
+            final_jobs: run
+                .final_states
                 .iter()
                 .map(|state| {
                     state
@@ -70,66 +70,70 @@ impl Plan {
                 })
                 .collect(),
         };
-        plan.find_jobs(run);
-        for (at, op) in run.ops.iter().enumerate() {
-            let job = op.call.job().or_else(|| given(op.answer()?));
-            if let Some(job) = job.and_then(|job| plan.by_id.get(&job.0)) {
-                plan.jobs[*job].ops.push(at);
+        partition.collect_jobs(run);
+        for (index, op) in run.ops.iter().enumerate() {
+            let job = op.call.job().or_else(|| returned_job(op.reply()?));
+            if let Some(job) = job.and_then(|job| partition.by_id.get(&job.0)) {
+                partition.jobs[*job].ops.push(index);
             }
-            plan.note_for_tubes(run, at);
+            partition.add_to_tubes(run, index);
         }
-        for tube in plan.tubes.values_mut() {
-            tube.ghosts.sort_unstable();
-            tube.strangers.sort_unstable();
+        for tube in partition.tubes.values_mut() {
+            tube.unseen_reserves.sort_unstable();
+            tube.unseen_puts.sort_unstable();
         }
-        plan
+        partition
     }
 
-    fn find_jobs(&mut self, run: &Run) {
-        let mut sighted: HashMap<&str, JobId> = HashMap::new();
+    fn collect_jobs(&mut self, run: &Run) {
+        let mut ids_by_key: HashMap<&str, JobId> = HashMap::new();
         for op in &run.ops {
-            if let Some(Reply::Reserved { job, body } | Reply::Found { job, body }) = op.answer()
+            if let Some(Reply::Reserved { job, body } | Reply::Found { job, body }) = op.reply()
                 && let Some(key) = &body.key
             {
-                sighted.entry(key).or_insert(*job);
+                ids_by_key.entry(key).or_insert(*job);
             }
         }
-        for (at, op) in run.ops.iter().enumerate() {
+        for (index, op) in run.ops.iter().enumerate() {
             let Call::Put {
                 tube, ttr, body, ..
             } = &op.call
             else {
                 continue;
             };
-            let id = match op.answer() {
+            let id = match op.reply() {
                 Some(Reply::Inserted { job }) => *job,
                 Some(_) => continue,
-                None => match body.key.as_deref().and_then(|key| sighted.get(key)) {
+                None => match body.key.as_deref().and_then(|key| ids_by_key.get(key)) {
                     Some(id) => *id,
                     None => {
                         self.tubes
                             .entry(tube.clone())
                             .or_default()
-                            .strangers
-                            .push(op.from);
+                            .unseen_puts
+                            .push(op.invoked_at);
                         continue;
                     }
                 },
             };
-            let place = self.jobs.len();
+            let job_index = self.jobs.len();
             // The same id twice is for the check of ids; here the first one counts.
-            if self.by_id.insert(id.0, place).is_some() {
+            if self.by_id.insert(id.0, job_index).is_some() {
                 continue;
             }
-            self.tubes.entry(tube.clone()).or_default().jobs.push(place);
-            self.jobs.push(JobFile {
-                facts: Facts {
+            self.tubes
+                .entry(tube.clone())
+                .or_default()
+                .jobs
+                .push(job_index);
+            self.jobs.push(JobHistory {
+                params: JobParams {
                     id: id.0,
                     ttr: Nanos::from(ttr.0.max(1)) * SECOND,
                 },
                 tube: tube.clone(),
-                put: at,
-                ops: vec![at],
+                put: index,
+                ops: vec![index],
             });
         }
         // Where an id was given twice the map names the later place.
@@ -137,22 +141,22 @@ impl Plan {
             .jobs
             .iter()
             .enumerate()
-            .map(|(at, job)| (job.facts.id, at))
+            .map(|(index, job)| (job.params.id, index))
             .collect();
     }
 
-    fn note_for_tubes(&mut self, run: &Run, at: usize) {
-        let op = &run.ops[at];
+    fn add_to_tubes(&mut self, run: &Run, index: usize) {
+        let op = &run.ops[index];
         match &op.call {
             Call::Reserve { tubes, .. } => {
                 for tube in tubes {
-                    let file = self.tubes.entry(tube.clone()).or_default();
-                    if op.answer().is_some() && may_have_been_taken_back(run, op) {
-                        file.ghosts.push(op.from);
+                    let tube_history = self.tubes.entry(tube.clone()).or_default();
+                    if op.reply().is_some() && may_have_been_revoked(run, op) {
+                        tube_history.unseen_reserves.push(op.invoked_at);
                     }
-                    match op.answer() {
-                        None => file.ghosts.push(op.from),
-                        Some(Reply::TimedOut) => file.ops.push(at),
+                    match op.reply() {
+                        None => tube_history.unseen_reserves.push(op.invoked_at),
+                        Some(Reply::TimedOut) => tube_history.ops.push(index),
                         Some(_) => {}
                     }
                 }
@@ -163,79 +167,89 @@ impl Plan {
             | Call::PeekDelayed { tube }
             | Call::PeekBuried { tube }
             | Call::StatsTube { tube } => {
-                self.tubes.entry(tube.clone()).or_default().ops.push(at);
+                self.tubes.entry(tube.clone()).or_default().ops.push(index);
             }
             _ => {}
         }
     }
 
     /// The job with this key or id, as people would name it.
-    pub(crate) fn name(&self, run: &Run, job: usize) -> String {
-        let file = &self.jobs[job];
-        let key = match &run.ops[file.put].call {
+    pub(crate) fn describe_job(&self, run: &Run, job: usize) -> String {
+        let job_history = &self.jobs[job];
+        let key = match &run.ops[job_history.put].call {
             Call::Put {
                 body: Body { key: Some(key), .. },
                 ..
             } => key,
             _ => "?",
         };
-        format!("job {} [{key}] of tube {}", file.facts.id, file.tube)
+        format!(
+            "job {} [{key}] of tube {}",
+            job_history.params.id, job_history.tube
+        )
     }
 
     /// One job's steps: what concerns it, and what was left of it at the end.
-    pub(crate) fn steps_of_job(&self, run: &Run, job: usize) -> Vec<Step> {
-        let file = &self.jobs[job];
-        let mut steps: Vec<Step> = file.ops.iter().filter_map(|op| step(run, *op, 0)).collect();
-        if steps.iter().any(|step| lies_down(&step.act))
-            && let Some(tube) = self.tubes.get(&file.tube)
+    pub(crate) fn job_steps(&self, run: &Run, job: usize) -> Vec<Step> {
+        let job_history = &self.jobs[job];
+        let mut steps: Vec<Step> = job_history
+            .ops
+            .iter()
+            .filter_map(|op| job_step(run, *op, 0))
+            .collect();
+        if steps.iter().any(|step| makes_kickable(&step.model_op))
+            && let Some(tube) = self.tubes.get(&job_history.tube)
         {
-            let born = run.ops[file.put].from;
+            let put_time = run.ops[job_history.put].invoked_at;
             let kicks = tube.ops.iter().filter(|op| {
-                matches!(run.ops[**op].call, Call::Kick { .. }) && run.ops[**op].to() >= born
+                matches!(run.ops[**op].call, Call::Kick { .. })
+                    && run.ops[**op].latest_effect() >= put_time
             });
             steps.extend(kicks.filter_map(|op| tube_step(run, *op, |_| None)));
         }
-        steps.extend(self.last_steps(run, job, 0));
+        steps.extend(self.final_steps(run, job, 0));
         steps
     }
 
     /// What each node held of it at the end.
-    fn last_steps(&self, run: &Run, job: usize, place: usize) -> Vec<Step> {
-        let id = self.jobs[job].facts.id;
-        run.finals
+    fn final_steps(&self, run: &Run, job: usize, job_index: usize) -> Vec<Step> {
+        let id = self.jobs[job].params.id;
+        run.final_states
             .iter()
-            .zip(&self.finals)
-            .filter(|(state, _)| state.was_asked_for(JobId(id)))
+            .zip(&self.final_jobs)
+            .filter(|(state, _)| state.covers(JobId(id)))
             .map(|(state, jobs)| Step {
                 op: None,
                 from: state.t,
                 to: state.ended,
-                act: Act::Stats {
-                    job: place,
-                    seen: jobs.get(&id).cloned(),
-                    last: true,
+                model_op: ModelOp::StatsJob {
+                    job: job_index,
+                    stats: jobs.get(&id).cloned(),
+                    is_final: true,
                 },
-                needed: false,
+                try_first: false,
             })
             .collect()
     }
 
     /// All steps of a tube; jobs are named by their place in `jobs`.
-    pub(crate) fn steps_of_tube(&self, run: &Run, tube: &TubeFile, jobs: &[usize]) -> Vec<Step> {
-        let places: HashMap<u64, usize> = jobs
+    pub(crate) fn tube_steps(&self, run: &Run, tube: &TubeHistory, jobs: &[usize]) -> Vec<Step> {
+        let job_indexes: HashMap<u64, usize> = jobs
             .iter()
             .enumerate()
-            .map(|(place, job)| (self.jobs[*job].facts.id, place))
+            .map(|(job_index, job)| (self.jobs[*job].params.id, job_index))
             .collect();
         let mut steps = Vec::new();
-        for (place, job) in jobs.iter().enumerate() {
+        for (job_index, job) in jobs.iter().enumerate() {
             let ops = self.jobs[*job].ops.iter();
             // A peek at the tube is in its own list, too.
-            let own = ops.filter(|op| !is_peek_at_tube(&run.ops[**op].call));
-            steps.extend(own.filter_map(|op| step(run, *op, place)));
+            let job_ops = ops.filter(|op| !is_tube_peek(&run.ops[**op].call));
+            steps.extend(job_ops.filter_map(|op| job_step(run, *op, job_index)));
         }
-        let whole = tube.ops.iter();
-        steps.extend(whole.filter_map(|op| tube_step(run, *op, |id| places.get(&id.0).copied())));
+        let tube_ops = tube.ops.iter();
+        steps.extend(
+            tube_ops.filter_map(|op| tube_step(run, *op, |id| job_indexes.get(&id.0).copied())),
+        );
         steps
     }
 }
@@ -243,22 +257,22 @@ impl Plan {
 /// Whether a reserve may have held another job before it was answered: a node withholds what it was given while it does
 /// not hear the leader, the cluster takes it back, and the reserve is asked again. So it is at once if it had gone to
 /// another group, through a node that is lost.
-fn may_have_been_taken_back(run: &Run, op: &Operation) -> bool {
+fn may_have_been_revoked(run: &Run, op: &Operation) -> bool {
     /// Shorter silence ends no delivery lease.
-    const SILENCE: Nanos = SECOND / 2;
-    let is_long = op.to().saturating_sub(op.from) >= SILENCE;
-    (is_long || !run.is_at_home(op)) && !run.is_quiet(op.from, op.to())
+    const REVOCATION_DELAY_MIN: Nanos = SECOND / 2;
+    let is_long = op.latest_effect().saturating_sub(op.invoked_at) >= REVOCATION_DELAY_MIN;
+    (is_long || !run.is_group_local(op)) && !run.is_fault_free(op.invoked_at, op.latest_effect())
 }
 
 /// The job that an answer hands out or shows.
-fn given(reply: &Reply) -> Option<JobId> {
+fn returned_job(reply: &Reply) -> Option<JobId> {
     match reply {
         Reply::Reserved { job, .. } | Reply::Found { job, .. } => Some(*job),
         _ => None,
     }
 }
 
-fn is_peek_at_tube(call: &Call) -> bool {
+fn is_tube_peek(call: &Call) -> bool {
     matches!(
         call,
         Call::PeekReady { .. } | Call::PeekDelayed { .. } | Call::PeekBuried { .. }
@@ -266,97 +280,97 @@ fn is_peek_at_tube(call: &Call) -> bool {
 }
 
 /// Whether a job is buried or delayed by it, so that a kick may concern it later.
-fn lies_down(act: &Act) -> bool {
-    match act {
-        Act::Put { delay, .. } | Act::Release { delay, .. } => *delay > 0,
-        Act::Bury { .. } => true,
+fn makes_kickable(model_op: &ModelOp) -> bool {
+    match model_op {
+        ModelOp::Put { delay, .. } | ModelOp::Release { delay, .. } => *delay > 0,
+        ModelOp::Bury { .. } => true,
         _ => false,
     }
 }
 
 /// An operation that concerns one job, as a step.
-fn step(run: &Run, at: usize, job: usize) -> Option<Step> {
-    let op = &run.ops[at];
-    let by = op.connection;
-    let answer = op.answer();
-    if answer.is_some_and(Reply::is_refusal) {
+fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
+    let op = &run.ops[index];
+    let session = op.connection;
+    let response = op.reply();
+    if response.is_some_and(Reply::is_refusal) {
         return None;
     }
-    let act = match (&op.call, answer) {
+    let model_op = match (&op.call, response) {
         (
             Call::Put {
                 priority, delay, ..
             },
             _,
-        ) => Act::Put {
+        ) => ModelOp::Put {
             job,
             priority: priority.0,
             delay: delay.0,
         },
-        (Call::Reserve { .. }, Some(Reply::Reserved { .. })) => Act::Take {
+        (Call::Reserve { .. }, Some(Reply::Reserved { .. })) => ModelOp::Reserve {
             job,
-            by,
-            in_turn: true,
+            session,
+            in_order: true,
         },
-        (Call::ReserveJob { .. }, Some(Reply::Reserved { .. }) | None) => Act::Take {
+        (Call::ReserveJob { .. }, Some(Reply::Reserved { .. }) | None) => ModelOp::Reserve {
             job,
-            by,
-            in_turn: false,
+            session,
+            in_order: false,
         },
-        (Call::ReserveJob { .. }, Some(_)) => Act::NotTaken { job },
-        (Call::Delete { .. }, answer) => Act::Delete {
+        (Call::ReserveJob { .. }, Some(_)) => ModelOp::ReserveJobNotFound { job },
+        (Call::Delete { .. }, response) => ModelOp::Delete {
             job,
-            by,
-            done: answer.is_none_or(|reply| *reply == Reply::Deleted),
+            session,
+            succeeded: response.is_none_or(|reply| *reply == Reply::Deleted),
         },
         (Call::Release { .. } | Call::Bury { .. } | Call::Touch { .. }, Some(Reply::NotFound)) => {
-            Act::NotHeld { job, by }
+            ModelOp::SettleNotFound { job, session }
         }
         (
             Call::Release {
                 priority, delay, ..
             },
             _,
-        ) => Act::Release {
+        ) => ModelOp::Release {
             job,
-            by,
+            session,
             priority: priority.0,
             delay: delay.0,
         },
-        (Call::Bury { priority, .. }, _) => Act::Bury {
+        (Call::Bury { priority, .. }, _) => ModelOp::Bury {
             job,
-            by,
+            session,
             priority: priority.0,
         },
-        (Call::Touch { .. }, _) => Act::Touch { job, by },
-        (Call::KickJob { .. }, answer) => Act::KickJob {
+        (Call::Touch { .. }, _) => ModelOp::Touch { job, session },
+        (Call::KickJob { .. }, response) => ModelOp::KickJob {
             job,
-            done: answer.is_none_or(|reply| *reply == Reply::KickedJob),
+            succeeded: response.is_none_or(|reply| *reply == Reply::KickedJob),
         },
         (call, Some(reply)) if call.is_read() && !run.header.local_reads => match (call, reply) {
-            (Call::StatsJob { .. }, Reply::JobStats(seen)) => Act::Stats {
+            (Call::StatsJob { .. }, Reply::JobStats(stats)) => ModelOp::StatsJob {
                 job,
-                seen: Some(seen.clone()),
-                last: false,
+                stats: Some(stats.clone()),
+                is_final: false,
             },
-            (Call::StatsJob { .. }, Reply::NotFound) => Act::Stats {
+            (Call::StatsJob { .. }, Reply::NotFound) => ModelOp::StatsJob {
                 job,
-                seen: None,
-                last: false,
+                stats: None,
+                is_final: false,
             },
-            (Call::Peek { .. }, reply) => Act::See {
+            (Call::Peek { .. }, reply) => ModelOp::Peek {
                 job,
-                there: *reply != Reply::NotFound,
+                found: *reply != Reply::NotFound,
             },
-            (Call::PeekReady { .. }, _) => Act::SeeHead {
+            (Call::PeekReady { .. }, _) => ModelOp::PeekHead {
                 head: Head::Ready,
                 job: Some(job),
             },
-            (Call::PeekDelayed { .. }, _) => Act::SeeHead {
+            (Call::PeekDelayed { .. }, _) => ModelOp::PeekHead {
                 head: Head::Delayed,
                 job: Some(job),
             },
-            (Call::PeekBuried { .. }, _) => Act::SeeHead {
+            (Call::PeekBuried { .. }, _) => ModelOp::PeekHead {
                 head: Head::Buried,
                 job: Some(job),
             },
@@ -365,56 +379,60 @@ fn step(run: &Run, at: usize, job: usize) -> Option<Step> {
         _ => return None,
     };
     Some(Step {
-        op: Some(at),
-        from: op.from,
-        to: op.to(),
-        act,
-        needed: false,
+        op: Some(index),
+        from: op.invoked_at,
+        to: op.latest_effect(),
+        model_op,
+        try_first: false,
     })
 }
 
 /// An operation that concerns a tube, as a step.
-fn tube_step(run: &Run, at: usize, place: impl Fn(JobId) -> Option<usize>) -> Option<Step> {
-    let op = &run.ops[at];
-    let reads = !run.header.local_reads;
-    let head = |head: Head| -> Option<Act> {
-        let job = match op.answer()? {
-            Reply::Found { job, .. } => Some(place(*job)?),
+fn tube_step(run: &Run, index: usize, index_of: impl Fn(JobId) -> Option<usize>) -> Option<Step> {
+    let op = &run.ops[index];
+    let reads_are_linearizable = !run.header.local_reads;
+    let head = |head: Head| -> Option<ModelOp> {
+        let job = match op.reply()? {
+            Reply::Found { job, .. } => Some(index_of(*job)?),
             Reply::NotFound => None,
             _ => return None,
         };
-        reads.then_some(Act::SeeHead { head, job })
+        reads_are_linearizable.then_some(ModelOp::PeekHead { head, job })
     };
-    let act = match (&op.call, op.answer()) {
-        (Call::Kick { bound, .. }, Some(Reply::Kicked { count })) => Act::Kick {
+    let model_op = match (&op.call, op.reply()) {
+        (Call::Kick { bound, .. }, Some(Reply::Kicked { count })) => ModelOp::Kick {
             bound: *bound,
             count: Some(*count),
         },
-        (Call::Kick { bound, .. }, None) => Act::Kick {
+        (Call::Kick { bound, .. }, None) => ModelOp::Kick {
             bound: *bound,
             count: None,
         },
         (Call::PauseTube { delay, .. }, Some(Reply::Paused) | None) => {
-            let over = op.from.saturating_add(Nanos::from(delay.0) * SECOND);
-            Act::Pause {
+            let pause_end = op.invoked_at.saturating_add(Nanos::from(delay.0) * SECOND);
+            ModelOp::Pause {
                 delay: delay.0,
-                firm: op.answer().is_some() && run.is_quiet(op.from, over),
+                is_certain: op.reply().is_some() && run.is_fault_free(op.invoked_at, pause_end),
             }
         }
         (Call::PeekReady { .. }, Some(_)) => head(Head::Ready)?,
         (Call::PeekDelayed { .. }, Some(_)) => head(Head::Delayed)?,
         (Call::PeekBuried { .. }, Some(_)) => head(Head::Buried)?,
-        (Call::StatsTube { .. }, Some(Reply::TubeStats(seen))) if reads => {
-            Act::Counts { seen: seen.clone() }
+        (Call::StatsTube { .. }, Some(Reply::TubeStats(stats))) if reads_are_linearizable => {
+            ModelOp::StatsTube {
+                stats: stats.clone(),
+            }
         }
-        (Call::Reserve { .. }, Some(Reply::TimedOut)) if run.is_firm(op) => Act::Empty,
+        (Call::Reserve { .. }, Some(Reply::TimedOut)) if run.timeout_proves_empty(op) => {
+            ModelOp::TimedOut
+        }
         _ => return None,
     };
     Some(Step {
-        op: Some(at),
-        from: op.from,
-        to: op.to(),
-        act,
-        needed: false,
+        op: Some(index),
+        from: op.invoked_at,
+        to: op.latest_effect(),
+        model_op,
+        try_first: false,
     })
 }

@@ -2,15 +2,15 @@ use std::collections::{BTreeMap, HashMap};
 
 use trellis_types::{GroupId, Seconds};
 
-use crate::groups::Groups;
+use crate::groups::GroupMap;
 use crate::history::{
-    Call, CloseSide, FinalState, Header, Nanos, NodeEvent, Record, Reply, SECOND, Stage, VERSION,
-    managed::Event,
+    Call, ClosedBy, FaultStage, FinalState, Header, Nanos, NodeEvent, Record, Reply, SECOND,
+    VERSION, managed::Event,
 };
-use crate::standstill::{Standstill, Standstills};
+use crate::stalls::{GroupStalls, LogStalls};
 
 /// The faults in which a node stops with `SIGTERM`.
-const DRAINS: [u32; 2] = [8, 43];
+const DRAIN_FAULTS: [u32; 2] = [8, 43];
 
 /// A whole history, its lines put together.
 #[derive(Debug)]
@@ -28,28 +28,28 @@ pub struct Run {
     /// Where nodes stood, by time.
     pub samples: Vec<Sample>,
     /// The last phase, if there was one.
-    pub liveness: Option<Liveness>,
+    pub drain_phase: Option<DrainPhase>,
     /// What nodes held at the end.
-    pub finals: Vec<FinalState>,
+    pub final_states: Vec<FinalState>,
     /// Faults that were seen to take effect.
     pub faults_in_effect: u64,
     /// The events of the managed workload, by scenario.
     pub(crate) scenarios: BTreeMap<u32, Vec<(Nanos, Event)>>,
-    pub(crate) groups: Groups,
-    standstills: BTreeMap<GroupId, Standstill>,
+    pub(crate) groups: GroupMap,
+    stalls: BTreeMap<GroupId, LogStalls>,
 }
 
 /// A question and what became of it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Operation {
     /// Its number.
-    pub op: u64,
+    pub id: u64,
     /// Its connection's number.
     pub connection: u64,
     /// When it was asked.
-    pub from: Nanos,
+    pub invoked_at: Nanos,
     /// When it was answered or given up.
-    pub heard: Nanos,
+    pub completed_at: Nanos,
     /// What was asked.
     pub call: Call,
     /// What is known of it.
@@ -60,7 +60,7 @@ pub struct Operation {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     /// It was answered.
-    Said(Reply),
+    Replied(Reply),
     /// It may have happened, may happen later, or never.
     Unknown(String),
 }
@@ -73,9 +73,9 @@ pub struct Connection {
     /// To which node.
     pub node: String,
     /// Since when.
-    pub opened: Nanos,
+    pub opened_at: Nanos,
     /// When and by whom it was closed.
-    pub closed: Option<(Nanos, CloseSide)>,
+    pub closed: Option<(Nanos, ClosedBy)>,
     /// Its session cannot have ended before this moment.
     pub alive_until: Nanos,
 }
@@ -84,22 +84,22 @@ pub struct Connection {
 #[derive(Clone, Debug)]
 #[allow(missing_docs)] // as in the record
 pub struct Sample {
-    pub t: Nanos,
+    pub time: Nanos,
     pub node: String,
-    pub applied: u64,
-    pub now: Option<u64>,
+    pub applied_index: u64,
+    pub cluster_time: Option<u64>,
     pub digest: Option<String>,
-    pub digest_at: Option<u64>,
+    pub digest_index: Option<u64>,
 }
 
 /// The phase in which everything was to drain.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)] // as in the record
-pub struct Liveness {
-    pub t: Nanos,
-    pub ended: Nanos,
+pub struct DrainPhase {
+    pub started_at: Nanos,
+    pub ended_at: Nanos,
     pub drained: bool,
-    pub left: String,
+    pub remainder: String,
 }
 
 #[derive(Clone, Debug)]
@@ -114,7 +114,7 @@ struct Fault {
 
 /// Lines that make no history.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadHistory {
+pub enum HistoryError {
     /// Nothing says what it is about.
     #[error("the first record is no header")]
     NoHeader,
@@ -129,10 +129,10 @@ pub enum BadHistory {
     TwoHeaders,
     /// An answer to nothing.
     #[error("operation {0} ends without having begun")]
-    NoQuestion(u64),
+    NotInvoked(u64),
     /// A number is used twice.
     #[error("operation {0} begins or ends twice")]
-    Twice(u64),
+    DuplicateOperation(u64),
     /// A question on no connection.
     #[error("operation {op} is on connection {connection}, which was never opened")]
     NoConnection {
@@ -143,23 +143,23 @@ pub enum BadHistory {
     },
     /// A clock ran back.
     #[error("operation {0} ends before it begins")]
-    Backwards(u64),
+    EndsBeforeStart(u64),
 }
 
 impl Operation {
     /// The answer, if it tells what happened. `INTERNAL_ERROR` does not: what was handed over may
     /// still be carried out.
-    pub fn answer(&self) -> Option<&Reply> {
+    pub fn reply(&self) -> Option<&Reply> {
         match &self.outcome {
-            Outcome::Said(Reply::InternalError) | Outcome::Unknown(_) => None,
-            Outcome::Said(reply) => Some(reply),
+            Outcome::Replied(Reply::InternalError) | Outcome::Unknown(_) => None,
+            Outcome::Replied(reply) => Some(reply),
         }
     }
 
     /// The last moment at which it can have happened.
-    pub fn to(&self) -> Nanos {
-        if self.answer().is_some() {
-            self.heard
+    pub fn latest_effect(&self) -> Nanos {
+        if self.reply().is_some() {
+            self.completed_at
         } else {
             Nanos::MAX
         }
@@ -167,7 +167,7 @@ impl Operation {
 
     /// Whether it was acknowledged: answered, and not with a refusal.
     pub fn is_acknowledged(&self) -> bool {
-        self.answer().is_some_and(|reply| !reply.is_refusal())
+        self.reply().is_some_and(|reply| !reply.is_refusal())
     }
 }
 
@@ -177,17 +177,17 @@ impl Run {
     /// # Errors
     ///
     /// [`BadHistory`] names the first record that does not fit.
-    pub fn assemble(records: impl IntoIterator<Item = Record>) -> Result<Self, BadHistory> {
+    pub fn from_records(records: impl IntoIterator<Item = Record>) -> Result<Self, HistoryError> {
         let mut records = records.into_iter();
         let Some(Record::Header(header)) = records.next() else {
-            return Err(BadHistory::NoHeader);
+            return Err(HistoryError::NoHeader);
         };
         if header.version != VERSION {
-            return Err(BadHistory::Version {
+            return Err(HistoryError::Version {
                 found: header.version,
             });
         }
-        let groups = Groups::new(&header.groups);
+        let groups = GroupMap::new(&header.groups);
         let mut run = Self {
             header,
             ops: Vec::new(),
@@ -195,19 +195,19 @@ impl Run {
             faults: Vec::new(),
             node_events: Vec::new(),
             samples: Vec::new(),
-            liveness: None,
-            finals: Vec::new(),
+            drain_phase: None,
+            final_states: Vec::new(),
             faults_in_effect: 0,
             scenarios: BTreeMap::new(),
             groups,
-            standstills: BTreeMap::new(),
+            stalls: BTreeMap::new(),
         };
-        let mut open: HashMap<u64, Option<usize>> = HashMap::new();
-        let mut begun: BTreeMap<(u32, Vec<String>), Nanos> = BTreeMap::new();
-        let mut down: BTreeMap<String, Nanos> = BTreeMap::new();
+        let mut pending: HashMap<u64, Option<usize>> = HashMap::new();
+        let mut active_faults: BTreeMap<(u32, Vec<String>), Nanos> = BTreeMap::new();
+        let mut down_since: BTreeMap<String, Nanos> = BTreeMap::new();
         for record in records {
             match record {
-                Record::Header(_) => return Err(BadHistory::TwoHeaders),
+                Record::Header(_) => return Err(HistoryError::TwoHeaders),
                 Record::Opened {
                     t,
                     connection,
@@ -217,7 +217,7 @@ impl Run {
                     let opened = Connection {
                         client,
                         node,
-                        opened: t,
+                        opened_at: t,
                         closed: None,
                         alive_until: 0,
                     };
@@ -235,25 +235,25 @@ impl Run {
                     call,
                 } => {
                     if !run.connections.contains_key(&connection) {
-                        return Err(BadHistory::NoConnection { op, connection });
+                        return Err(HistoryError::NoConnection { op, connection });
                     }
-                    if open.insert(op, Some(run.ops.len())).is_some() {
-                        return Err(BadHistory::Twice(op));
+                    if pending.insert(op, Some(run.ops.len())).is_some() {
+                        return Err(HistoryError::DuplicateOperation(op));
                     }
                     run.ops.push(Operation {
-                        op,
+                        id: op,
                         connection,
-                        from: t,
-                        heard: Nanos::MAX,
+                        invoked_at: t,
+                        completed_at: Nanos::MAX,
                         call,
                         outcome: Outcome::Unknown("the history ends".to_owned()),
                     });
                 }
                 Record::Replied { t, op, reply } => {
-                    run.end(&mut open, op, t, Outcome::Said(reply))?;
+                    run.complete_op(&mut pending, op, t, Outcome::Replied(reply))?;
                 }
                 Record::Unknown { t, op, why } => {
-                    run.end(&mut open, op, t, Outcome::Unknown(why))?;
+                    run.complete_op(&mut pending, op, t, Outcome::Unknown(why))?;
                 }
                 Record::Nemesis {
                     t,
@@ -263,28 +263,28 @@ impl Run {
                     effect,
                     ..
                 } => {
-                    run.faults_in_effect += u64::from(effect && stage != Stage::End);
+                    run.faults_in_effect += u64::from(effect && stage != FaultStage::End);
                     match stage {
-                        Stage::Begin => {
-                            begun.insert((fault, nodes), t);
+                        FaultStage::Begin => {
+                            active_faults.insert((fault, nodes), t);
                         }
-                        Stage::End => {
+                        FaultStage::End => {
                             let key = (fault, nodes);
-                            let from = begun.remove(&key).unwrap_or(0);
-                            run.fault(fault, from, t, &key.1);
+                            let from = active_faults.remove(&key).unwrap_or(0);
+                            run.add_fault(fault, from, t, &key.1);
                         }
-                        Stage::Once => run.fault(fault, t, t, &nodes),
+                        FaultStage::Once => run.add_fault(fault, t, t, &nodes),
                     }
                 }
                 Record::Node { t, node, event } => {
                     match event {
                         NodeEvent::Started => {
-                            if let Some(from) = down.remove(&node) {
-                                run.fault(0, from, t, std::slice::from_ref(&node));
+                            if let Some(from) = down_since.remove(&node) {
+                                run.add_fault(0, from, t, std::slice::from_ref(&node));
                             }
                         }
                         NodeEvent::Killed | NodeEvent::DiskFailed => {
-                            down.entry(node.clone()).or_insert(t);
+                            down_since.entry(node.clone()).or_insert(t);
                         }
                     }
                     run.node_events.push((t, node, event));
@@ -297,12 +297,12 @@ impl Run {
                     digest,
                     digest_at,
                 } => run.samples.push(Sample {
-                    t,
+                    time: t,
                     node,
-                    applied,
-                    now: now.map(|now| now.0),
+                    applied_index: applied,
+                    cluster_time: now.map(|now| now.0),
                     digest,
-                    digest_at,
+                    digest_index: digest_at,
                 }),
                 Record::Liveness {
                     t,
@@ -310,39 +310,39 @@ impl Run {
                     drained,
                     left,
                 } => {
-                    run.liveness = Some(Liveness {
-                        t,
-                        ended,
+                    run.drain_phase = Some(DrainPhase {
+                        started_at: t,
+                        ended_at: ended,
                         drained,
-                        left,
+                        remainder: left,
                     });
                 }
-                Record::Final(state) => run.finals.push(state),
+                Record::Final(state) => run.final_states.push(state),
                 Record::Managed { t, scenario, event } => {
                     run.scenarios.entry(scenario).or_default().push((t, event))
                 }
             }
         }
-        for ((fault, nodes), from) in begun {
-            run.fault(fault, from, Nanos::MAX, &nodes);
+        for ((fault, nodes), from) in active_faults {
+            run.add_fault(fault, from, Nanos::MAX, &nodes);
         }
-        for (node, from) in down {
-            run.fault(0, from, Nanos::MAX, &[node]);
+        for (node, from) in down_since {
+            run.add_fault(0, from, Nanos::MAX, &[node]);
         }
-        run.ops.sort_by_key(|op| (op.from, op.op));
+        run.ops.sort_by_key(|op| (op.invoked_at, op.id));
         run.node_events.sort_by_key(|(t, _, _)| *t);
-        run.samples.sort_by_key(|sample| sample.t);
-        run.prove_lives();
+        run.samples.sort_by_key(|sample| sample.time);
+        run.compute_session_lifetimes();
         let groups = run.groups.all().iter().map(|group| {
-            let standstill = Standstill::new(&run.ops, &run.connections, *group, &run.groups);
-            (*group, standstill)
+            let stalls = LogStalls::new(&run.ops, &run.connections, *group, &run.groups);
+            (*group, stalls)
         });
-        run.standstills = groups.collect();
+        run.stalls = groups.collect();
         Ok(run)
     }
 
-    fn fault(&mut self, number: u32, from: Nanos, to: Nanos, nodes: &[String]) {
-        let groups = nodes.iter().filter_map(|node| self.groups.of_node(node));
+    fn add_fault(&mut self, number: u32, from: Nanos, to: Nanos, nodes: &[String]) {
+        let groups = nodes.iter().filter_map(|node| self.groups.group_of(node));
         let groups = groups.collect();
         self.faults.push(Fault {
             number,
@@ -352,62 +352,62 @@ impl Run {
         });
     }
 
-    fn end(
+    fn complete_op(
         &mut self,
-        open: &mut HashMap<u64, Option<usize>>,
+        pending: &mut HashMap<u64, Option<usize>>,
         op: u64,
-        t: Nanos,
+        time: Nanos,
         outcome: Outcome,
-    ) -> Result<(), BadHistory> {
-        let at = open.get_mut(&op).ok_or(BadHistory::NoQuestion(op))?;
-        let at = at.take().ok_or(BadHistory::Twice(op))?;
-        let operation = &mut self.ops[at];
-        if t < operation.from {
-            return Err(BadHistory::Backwards(op));
+    ) -> Result<(), HistoryError> {
+        let index = pending.get_mut(&op).ok_or(HistoryError::NotInvoked(op))?;
+        let index = index.take().ok_or(HistoryError::DuplicateOperation(op))?;
+        let operation = &mut self.ops[index];
+        if time < operation.invoked_at {
+            return Err(HistoryError::EndsBeforeStart(op));
         }
-        operation.heard = t;
+        operation.completed_at = time;
         operation.outcome = outcome;
         Ok(())
     }
 
     /// A session lives at least until the last command of it that went through the log. Without any
     /// fault around it also lives until its client closes.
-    fn prove_lives(&mut self) {
+    fn compute_session_lifetimes(&mut self) {
         for op in &self.ops {
             if op.is_acknowledged()
                 && !op.call.may_bypass_log()
                 && let Some(connection) = self.connections.get_mut(&op.connection)
             {
-                connection.alive_until = connection.alive_until.max(op.from);
+                connection.alive_until = connection.alive_until.max(op.invoked_at);
             }
         }
-        let lease = self.lease();
+        let lease = self.node_lease();
         for connection in self.connections.values_mut() {
             let open_until = match connection.closed {
-                Some((closed, CloseSide::Client)) => closed,
+                Some((closed, ClosedBy::Client)) => closed,
                 Some(_) => continue,
                 None => Nanos::MAX,
             };
-            if is_quiet(self.faults.iter(), lease, connection.opened, open_until) {
+            if is_fault_free(self.faults.iter(), lease, connection.opened_at, open_until) {
                 connection.alive_until = open_until;
             }
         }
     }
 
-    fn lease(&self) -> Nanos {
+    fn node_lease(&self) -> Nanos {
         self.header.bounds.lease_ms.saturating_mul(1_000_000)
     }
 
     /// Whether nothing was broken in this time, nor could still be felt in it.
-    pub fn is_quiet(&self, from: Nanos, to: Nanos) -> bool {
-        is_quiet(self.faults.iter(), self.lease(), from, to)
+    pub fn is_fault_free(&self, from: Nanos, to: Nanos) -> bool {
+        is_fault_free(self.faults.iter(), self.node_lease(), from, to)
     }
 
     /// The same for what was broken at nodes of one group; what was broken between groups is no fault of any.
-    pub(crate) fn is_quiet_in(&self, group: GroupId, from: Nanos, to: Nanos) -> bool {
-        let own = self.faults.iter();
-        let own = own.filter(|fault| fault.groups.contains(&group));
-        is_quiet(own, self.lease(), from, to)
+    pub(crate) fn is_fault_free_in(&self, group: GroupId, from: Nanos, to: Nanos) -> bool {
+        let group_faults = self.faults.iter();
+        let group_faults = group_faults.filter(|fault| fault.groups.contains(&group));
+        is_fault_free(group_faults, self.node_lease(), from, to)
     }
 
     /// Whether a fault with one of these numbers was in effect at some time in this period.
@@ -422,71 +422,75 @@ impl Run {
         let alive_until = self
             .connections
             .get(&session)
-            .map_or(0, |it| it.alive_until);
-        alive_until <= to && !self.is_quiet(from, to)
+            .map_or(0, |connection| connection.alive_until);
+        alive_until <= to && !self.is_fault_free(from, to)
     }
 
     /// Whether `by` may take over a reservation of `holder` in this period. A live holder must have been suspended,
     /// which takes a fault and does not affect the sessions of its own node.
-    pub(crate) fn may_take_over(&self, holder: u64, by: u64, from: Nanos, to: Nanos) -> bool {
-        let node = |session| self.connections.get(&session).map(|it| &it.node);
-        let is_elsewhere = node(holder) != node(by) || self.groups.are_several();
+    pub(crate) fn may_take_over(&self, holder: u64, taker: u64, from: Nanos, to: Nanos) -> bool {
+        let node_of = |session| {
+            self.connections
+                .get(&session)
+                .map(|connection| &connection.node)
+        };
+        let may_be_on_other_node = node_of(holder) != node_of(taker) || self.groups.is_sharded();
         self.may_be_orphaned(holder, from, to)
-            || (is_elsewhere && !is_quiet(self.faults.iter(), 0, from, to))
+            || (may_be_on_other_node && !is_fault_free(self.faults.iter(), 0, from, to))
     }
 
     /// When the logs of these groups stood still.
-    pub(crate) fn standstill(&self, groups: &[GroupId]) -> Standstills<'_> {
-        let known = groups
-            .iter()
-            .filter_map(|group| self.standstills.get(group));
-        Standstills(known.collect())
+    pub(crate) fn stalls_of(&self, groups: &[GroupId]) -> GroupStalls<'_> {
+        let stalls = groups.iter().filter_map(|group| self.stalls.get(group));
+        GroupStalls(stalls.collect())
     }
 
     /// Whether a `TIMED_OUT` to this reserve says that nothing was ready. A wait of a node that was
     /// away ends beside a ready job; a poll never does, nor one who waits in several groups: he looks again. A draining
     /// node hands out no jobs at all.
-    pub fn is_firm(&self, op: &Operation) -> bool {
+    pub fn timeout_proves_empty(&self, op: &Operation) -> bool {
         if self.is_during_drain(op) {
             return false;
         }
-        let poll = matches!(
+        let is_poll = matches!(
             op.call,
             Call::Reserve {
                 timeout: Some(Seconds(0)),
                 ..
             }
         );
-        let spans =
-            matches!(&op.call, Call::Reserve { tubes, .. } if self.groups.are_spanned(tubes));
-        poll || spans || (self.header.bounds.firm_waits && self.is_quiet(op.from, op.heard))
+        let spans_groups =
+            matches!(&op.call, Call::Reserve { tubes, .. } if self.groups.spans_groups(tubes));
+        is_poll
+            || spans_groups
+            || (self.header.bounds.firm_waits && self.is_fault_free(op.invoked_at, op.completed_at))
     }
 
     /// Whether a node was stopping with `SIGTERM` during this operation.
     pub(crate) fn is_during_drain(&self, op: &Operation) -> bool {
-        self.had_fault(&DRAINS, op.from, op.heard)
+        self.had_fault(&DRAIN_FAULTS, op.invoked_at, op.completed_at)
     }
 
     /// Whether only the group of the asked node had to do with it.
-    pub(crate) fn is_at_home(&self, op: &Operation) -> bool {
-        if !self.groups.are_several() {
+    pub(crate) fn is_group_local(&self, op: &Operation) -> bool {
+        if !self.groups.is_sharded() {
             return true;
         }
-        let home = self.groups.of_node(self.whose(op).1);
-        let mut concerned = match &op.call {
+        let node_group = self.groups.group_of(self.client_and_node(op).1);
+        let mut involved = match &op.call {
             // Whatever it got, it has looked at all of them.
             Call::Reserve { tubes, .. } => {
                 let owners = tubes.iter().flat_map(|tube| self.groups.owners(tube));
                 owners.copied().collect()
             }
-            _ => self.groups.concerned(op),
+            _ => self.groups.involved(op),
         }
         .into_iter();
-        concerned.all(|group| Some(group) == home)
+        involved.all(|group| Some(group) == node_group)
     }
 
     /// Client and node of an operation, for people.
-    pub fn whose(&self, op: &Operation) -> (u32, &str) {
+    pub fn client_and_node(&self, op: &Operation) -> (u32, &str) {
         self.connections
             .get(&op.connection)
             .map_or((0, "?"), |connection| {
@@ -495,23 +499,23 @@ impl Run {
     }
 
     /// The moment of the first question: where people's times start.
-    pub fn start(&self) -> Nanos {
-        self.ops.first().map_or(0, |op| op.from)
+    pub fn start_time(&self) -> Nanos {
+        self.ops.first().map_or(0, |op| op.invoked_at)
     }
 
     /// Operations that were acknowledged.
-    pub fn acknowledged(&self) -> u64 {
+    pub fn acknowledged_count(&self) -> u64 {
         self.ops.iter().filter(|op| op.is_acknowledged()).count() as u64
     }
 }
 
-fn is_quiet<'a>(
+fn is_fault_free<'a>(
     mut faults: impl Iterator<Item = &'a Fault>,
     lease: Nanos,
     from: Nanos,
     to: Nanos,
 ) -> bool {
     // After a fault a lease must run out and a leader be found.
-    let felt = lease.saturating_add(5 * SECOND);
-    faults.all(|fault| fault.to.saturating_add(felt) < from || fault.from > to)
+    let recovery_time = lease.saturating_add(5 * SECOND);
+    faults.all(|fault| fault.to.saturating_add(recovery_time) < from || fault.from > to)
 }

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 
 use crate::{
     history::Nanos,
-    model::{Act, Tube, Undo, Window},
+    model::{ModelOp, TimeWindow, Tube, Undo},
 };
 
 /// An operation as the search sees it.
@@ -20,108 +20,108 @@ pub(crate) struct Step {
     pub(crate) from: Nanos,
     /// `Nanos::MAX` if it may be left out.
     pub(crate) to: Nanos,
-    pub(crate) act: Act,
+    pub(crate) model_op: ModelOp,
     /// That it has no answer and must have happened all the same: placed as soon as it can be.
-    pub(crate) needed: bool,
+    pub(crate) try_first: bool,
 }
 
 /// What the search found.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum SearchResult {
     /// There is an order: this one.
     Order(Vec<usize>),
     /// There is none.
-    None(Stuck),
+    NoOrder(DeadEnd),
     /// It gave up.
     OutOfBudget,
 }
 
 /// How far it came.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stuck {
+pub(crate) struct DeadEnd {
     /// The step that fits nowhere.
     pub(crate) step: usize,
     /// The jobs that stand against it.
-    pub(crate) blamed: Vec<usize>,
+    pub(crate) suspects: Vec<usize>,
 }
 
 /// Calls and returns of the steps still to be placed, by time, as a linked list.
-struct Remaining {
+struct PendingSteps {
     next: Vec<usize>,
-    back: Vec<usize>,
+    prev: Vec<usize>,
     /// The entry of each step's call and return.
-    call: Vec<usize>,
-    ret: Vec<usize>,
+    call_entry: Vec<usize>,
+    return_entry: Vec<usize>,
     entries: Vec<(usize, bool)>,
-    left: usize,
+    len: usize,
 }
 
 const HEAD: usize = 0;
 
-impl Remaining {
+impl PendingSteps {
     fn new(steps: &[Step]) -> Self {
         let mut times = Vec::new();
-        for (at, step) in steps.iter().enumerate() {
+        for (index, step) in steps.iter().enumerate() {
             if step.to != Nanos::MAX {
                 // A call stands before a return of the same moment: they may have overlapped.
-                times.push((step.from, false, at));
-                times.push((step.to, true, at));
+                times.push((step.from, false, index));
+                times.push((step.to, true, index));
             }
         }
         times.sort_unstable();
         let count = times.len() + 1;
-        let mut remaining = Self {
+        let mut pending = Self {
             next: (1..=count).collect(),
-            back: (0..=count).map(|at| at.saturating_sub(1)).collect(),
-            call: vec![0; steps.len()],
-            ret: vec![0; steps.len()],
+            prev: (0..=count).map(|index| index.saturating_sub(1)).collect(),
+            call_entry: vec![0; steps.len()],
+            return_entry: vec![0; steps.len()],
             entries: vec![(usize::MAX, false)],
-            left: times.len() / 2,
+            len: times.len() / 2,
         };
-        for (at, (_, returns, step)) in (1..).zip(times) {
-            remaining.entries.push((step, returns));
-            if returns {
-                remaining.ret[step] = at;
+        for (index, (_, is_return, step)) in (1..).zip(times) {
+            pending.entries.push((step, is_return));
+            if is_return {
+                pending.return_entry[step] = index;
             } else {
-                remaining.call[step] = at;
+                pending.call_entry[step] = index;
             }
         }
-        remaining
+        pending
     }
 
-    fn entry(&self, at: usize) -> Option<(usize, bool)> {
-        self.entries.get(at).copied()
+    fn entry(&self, index: usize) -> Option<(usize, bool)> {
+        self.entries.get(index).copied()
     }
 
     fn lift(&mut self, step: usize) {
-        for at in [self.call[step], self.ret[step]] {
-            let (back, next) = (self.back[at], self.next[at]);
-            self.next[back] = next;
-            if next < self.back.len() {
-                self.back[next] = back;
+        for index in [self.call_entry[step], self.return_entry[step]] {
+            let (prev, next) = (self.prev[index], self.next[index]);
+            self.next[prev] = next;
+            if next < self.prev.len() {
+                self.prev[next] = prev;
             }
         }
-        self.left -= 1;
+        self.len -= 1;
     }
 
-    fn lower(&mut self, step: usize) {
-        for at in [self.ret[step], self.call[step]] {
-            let (back, next) = (self.back[at], self.next[at]);
-            self.next[back] = at;
-            if next < self.back.len() {
-                self.back[next] = at;
+    fn unlift(&mut self, step: usize) {
+        for index in [self.return_entry[step], self.call_entry[step]] {
+            let (prev, next) = (self.prev[index], self.next[index]);
+            self.next[prev] = index;
+            if next < self.prev.len() {
+                self.prev[next] = index;
             }
         }
-        self.left += 1;
+        self.len += 1;
     }
 
     /// The first step that must be placed before time goes on.
-    fn most_urgent(&self) -> Option<usize> {
-        let mut at = self.next[HEAD];
+    fn first_to_return(&self) -> Option<usize> {
+        let mut index = self.next[HEAD];
         loop {
-            match self.entry(at)? {
+            match self.entry(index)? {
                 (step, true) => return Some(step),
-                _ => at = self.next[at],
+                _ => index = self.next[index],
             }
         }
     }
@@ -129,33 +129,33 @@ impl Remaining {
 
 /// Where the search stands before one more step is placed.
 struct Frame {
-    low: Nanos,
-    horizon: Nanos,
-    urgent: usize,
+    earliest: Nanos,
+    latest: Nanos,
+    due_step: usize,
     /// Steps without an answer that are tried first.
-    needed: Vec<usize>,
-    first: usize,
+    try_first: Vec<usize>,
+    try_first_index: usize,
     /// The entry whose options are being tried.
     cursor: usize,
-    option: usize,
+    outcome_index: usize,
     /// Steps without an answer to be tried here; set when the others are exhausted.
     optional: Option<Vec<usize>>,
-    at: usize,
-    touched: Vec<usize>,
+    optional_index: usize,
+    relevant_jobs: Vec<usize>,
     /// Jobs that stand against what must be placed next, as far as that is known.
-    against: Option<Vec<usize>>,
+    conflicts: Option<Vec<usize>>,
     /// Whether any job of the tube can matter.
-    all: bool,
+    all_jobs_relevant: bool,
     /// Whether a job was to be buried: then it matters which others lie there already.
-    buries: bool,
+    has_bury: bool,
 }
 
 /// A step that was placed, and how to take it back.
-struct Placed {
+struct PlacedStep {
     step: usize,
-    matured: Undo,
-    done: Undo,
-    set: u128,
+    undo_timers: Undo,
+    undo_step: Undo,
+    previous_set_hash: u128,
     /// The jobs that it changed or looked at.
     jobs: Vec<usize>,
     frame: Frame,
@@ -164,21 +164,21 @@ struct Placed {
 struct Search<'s, 't> {
     tube: &'s mut Tube<'t>,
     steps: &'s [Step],
-    remaining: Remaining,
-    used: Vec<bool>,
+    pending: PendingSteps,
+    is_placed: Vec<bool>,
     /// Steps without an answer, by the job that they concern; the last list is of those that
     /// concern the whole tube.
     optional: Vec<Vec<usize>>,
     /// Those of them that must have happened.
-    needed: Vec<usize>,
-    seen: HashSet<u128>,
-    set: u128,
+    try_first: Vec<usize>,
+    visited: HashSet<u128>,
+    set_hash: u128,
     budget: u64,
-    leaps: bool,
+    backjump: bool,
 }
 
 /// Whether a step has to do with one of these jobs.
-fn concerns(placed: &Placed, jobs: &[usize]) -> bool {
+fn involves(placed: &PlacedStep, jobs: &[usize]) -> bool {
     placed.jobs.iter().any(|job| jobs.contains(job))
 }
 
@@ -187,172 +187,174 @@ fn concerns(placed: &Placed, jobs: &[usize]) -> bool {
 /// none says nothing.
 pub(crate) fn search(
     tube: &mut Tube<'_>,
-    jobs: usize,
+    job_count: usize,
     steps: &[Step],
     budget: u64,
-    leaps: bool,
-) -> Found {
-    let mut optional = vec![Vec::new(); jobs + 1];
-    for (at, step) in steps.iter().enumerate() {
+    backjump: bool,
+) -> SearchResult {
+    let mut optional = vec![Vec::new(); job_count + 1];
+    for (index, step) in steps.iter().enumerate() {
         if step.to == Nanos::MAX {
-            optional[step.act.job().unwrap_or(jobs)].push(at);
+            optional[step.model_op.job().unwrap_or(job_count)].push(index);
         }
     }
     let mut search = Search {
         tube,
         steps,
-        remaining: Remaining::new(steps),
-        used: vec![false; steps.len()],
+        pending: PendingSteps::new(steps),
+        is_placed: vec![false; steps.len()],
         optional,
-        needed: (0..steps.len())
-            .filter(|step| steps[*step].needed)
+        try_first: (0..steps.len())
+            .filter(|step| steps[*step].try_first)
             .collect(),
-        seen: HashSet::new(),
-        set: 0,
+        visited: HashSet::new(),
+        set_hash: 0,
         budget,
-        leaps,
+        backjump,
     };
     search.run()
 }
 
 impl Search<'_, '_> {
-    fn run(&mut self) -> Found {
-        let mut placed: Vec<Placed> = Vec::new();
-        let mut stuck = Stuck::default();
+    fn run(&mut self) -> SearchResult {
+        let mut placed: Vec<PlacedStep> = Vec::new();
+        let mut dead_end = DeadEnd::default();
         let mut deepest = 0;
-        let Some(mut frame) = self.frame(0) else {
-            return Found::Order(Vec::new());
+        let Some(mut frame) = self.new_frame(0) else {
+            return SearchResult::Order(Vec::new());
         };
         loop {
             if self.budget == 0 {
                 self.rewind(placed);
-                return Found::OutOfBudget;
+                return SearchResult::OutOfBudget;
             }
-            if let Some((step, matured, done, jobs)) = self.advance(&mut frame) {
-                let low = match self.steps[step].to {
-                    Nanos::MAX => frame.low,
-                    _ => frame.low.max(self.steps[step].from),
+            if let Some((step, undo_timers, undo_step, jobs)) = self.advance(&mut frame) {
+                let earliest = match self.steps[step].to {
+                    Nanos::MAX => frame.earliest,
+                    _ => frame.earliest.max(self.steps[step].from),
                 };
-                placed.push(Placed {
+                placed.push(PlacedStep {
                     step,
-                    matured,
-                    done,
-                    set: self.set,
+                    undo_timers,
+                    undo_step,
+                    previous_set_hash: self.set_hash,
                     jobs,
                     frame,
                 });
-                self.set ^= mark(step);
-                self.used[step] = true;
+                self.set_hash ^= step_hash(step);
+                self.is_placed[step] = true;
                 if self.steps[step].to != Nanos::MAX {
-                    self.remaining.lift(step);
+                    self.pending.lift(step);
                 }
-                match self.frame(low) {
+                match self.new_frame(earliest) {
                     Some(next) => frame = next,
                     None => {
                         let order = placed.iter().map(|placed| placed.step).collect();
                         self.rewind(placed);
-                        return Found::Order(order);
+                        return SearchResult::Order(order);
                     }
                 }
                 continue;
             }
-            let depth = self.steps.len() - self.remaining.left;
+            let depth = self.steps.len() - self.pending.len;
             if depth >= deepest {
                 deepest = depth;
-                stuck = Stuck {
-                    step: frame.urgent,
-                    blamed: frame.touched.clone(),
+                dead_end = DeadEnd {
+                    step: frame.due_step,
+                    suspects: frame.relevant_jobs.clone(),
                 };
             }
-            let against = frame.against.take().filter(|_| self.leaps);
+            let conflicts = frame.conflicts.take().filter(|_| self.backjump);
             let mut last = placed.pop();
-            if let Some(against) = &against {
+            if let Some(conflicts) = &conflicts {
                 // What has nothing to do with these jobs cannot help.
-                while let Some(idle) = last.take_if(|last| !concerns(last, against)) {
-                    self.take_back(idle);
+                while let Some(unrelated) = last.take_if(|last| !involves(last, conflicts)) {
+                    self.undo(unrelated);
                     last = placed.pop();
                 }
             }
             match last {
                 Some(last) => {
-                    frame = self.take_back(last);
-                    if let Some(against) = against {
-                        frame.against.get_or_insert_default().extend(against);
+                    frame = self.undo(last);
+                    if let Some(conflicts) = conflicts {
+                        frame.conflicts.get_or_insert_default().extend(conflicts);
                     }
                 }
-                None => return Found::None(stuck),
+                None => return SearchResult::NoOrder(dead_end),
             }
         }
     }
 
-    fn rewind(&mut self, mut placed: Vec<Placed>) {
+    fn rewind(&mut self, mut placed: Vec<PlacedStep>) {
         while let Some(last) = placed.pop() {
-            self.take_back(last);
+            self.undo(last);
         }
     }
 
-    fn take_back(&mut self, last: Placed) -> Frame {
-        self.tube.take_back(last.done);
-        self.tube.take_back(last.matured);
-        self.used[last.step] = false;
-        self.set = last.set;
+    fn undo(&mut self, last: PlacedStep) -> Frame {
+        self.tube.undo(last.undo_step);
+        self.tube.undo(last.undo_timers);
+        self.is_placed[last.step] = false;
+        self.set_hash = last.previous_set_hash;
         if self.steps[last.step].to != Nanos::MAX {
-            self.remaining.lower(last.step);
+            self.pending.unlift(last.step);
         }
         last.frame
     }
 
     /// `None` if nothing is left to be placed.
-    fn frame(&self, low: Nanos) -> Option<Frame> {
-        let urgent = self.remaining.most_urgent()?;
+    fn new_frame(&self, earliest: Nanos) -> Option<Frame> {
+        let due_step = self.pending.first_to_return()?;
         Some(Frame {
-            low,
-            horizon: self.steps[urgent].to,
-            urgent,
-            needed: self
-                .needed
+            earliest,
+            latest: self.steps[due_step].to,
+            due_step,
+            try_first: self
+                .try_first
                 .iter()
                 .copied()
-                .filter(|step| !self.used[*step] && self.steps[*step].from <= self.steps[urgent].to)
+                .filter(|step| {
+                    !self.is_placed[*step] && self.steps[*step].from <= self.steps[due_step].to
+                })
                 .collect(),
-            first: 0,
-            cursor: self.remaining.next[HEAD],
-            option: 0,
+            try_first_index: 0,
+            cursor: self.pending.next[HEAD],
+            outcome_index: 0,
             optional: None,
-            at: 0,
-            touched: Vec::new(),
-            against: None,
-            all: false,
-            buries: false,
+            optional_index: 0,
+            relevant_jobs: Vec::new(),
+            conflicts: None,
+            all_jobs_relevant: false,
+            has_bury: false,
         })
     }
 
     /// Places the next step that leads to something new.
     fn advance(&mut self, frame: &mut Frame) -> Option<(usize, Undo, Undo, Vec<usize>)> {
         loop {
-            let first = frame.needed.get(frame.first).copied();
+            let preferred = frame.try_first.get(frame.try_first_index).copied();
             let step = match &frame.optional {
-                _ if first.is_some() => first.unwrap_or_default(),
-                None => match self.remaining.entry(frame.cursor) {
+                _ if preferred.is_some() => preferred.unwrap_or_default(),
+                None => match self.pending.entry(frame.cursor) {
                     Some((step, false)) => step,
                     _ => {
-                        frame.optional = Some(self.optional_for(frame));
-                        frame.option = 0;
+                        frame.optional = Some(self.relevant_optional_steps(frame));
+                        frame.outcome_index = 0;
                         continue;
                     }
                 },
-                Some(list) => *list.get(frame.at)?,
+                Some(list) => *list.get(frame.optional_index)?,
             };
-            if let Some((matured, done, jobs)) = self.place(step, frame) {
-                return Some((step, matured, done, jobs));
+            if let Some((undo_timers, undo_step, jobs)) = self.place(step, frame) {
+                return Some((step, undo_timers, undo_step, jobs));
             }
-            frame.option = 0;
-            if first.is_some() {
-                frame.first += 1;
+            frame.outcome_index = 0;
+            if preferred.is_some() {
+                frame.try_first_index += 1;
             } else if frame.optional.is_none() {
-                frame.cursor = self.remaining.next[frame.cursor];
+                frame.cursor = self.pending.next[frame.cursor];
             } else {
-                frame.at += 1;
+                frame.optional_index += 1;
             }
         }
     }
@@ -360,82 +362,92 @@ impl Search<'_, '_> {
     /// The next untried option of one step.
     fn place(&mut self, step: usize, frame: &mut Frame) -> Option<(Undo, Undo, Vec<usize>)> {
         self.budget = self.budget.saturating_sub(1);
-        let Step { from, to, act, .. } = &self.steps[step];
-        let now = frame.low.max(*from);
-        let window = Window {
+        let Step {
+            from, to, model_op, ..
+        } = &self.steps[step];
+        let now = frame.earliest.max(*from);
+        let window = TimeWindow {
             // What has no answer is placed where it is needed; it may have happened long before.
             from: if *to == Nanos::MAX { *from } else { now },
-            to: frame.horizon,
-            alone: (*from, *to),
+            to: frame.latest,
+            op_interval: (*from, *to),
         };
-        let matured = self.tube.matured(now);
-        let matured = self.tube.apply(&matured);
-        let options = self.tube.options(act, window);
-        if frame.option == 0 && frame.optional.is_none() && *to != Nanos::MAX {
-            frame.touched.extend(act.job());
-            frame.all |= act.is_about_the_tube();
-            frame.buries |= matches!(act, Act::Bury { .. });
-            if let Err(blamed) = &options {
-                frame.touched.extend(blamed);
+        let timers = self.tube.expired_timers(now);
+        let timers = self.tube.apply(&timers);
+        let outcomes = self.tube.outcomes(model_op, window);
+        if frame.outcome_index == 0 && frame.optional.is_none() && *to != Nanos::MAX {
+            frame.relevant_jobs.extend(model_op.job());
+            frame.all_jobs_relevant |= model_op.depends_on_all_jobs();
+            frame.has_bury |= matches!(model_op, ModelOp::Bury { .. });
+            if let Err(conflicting) = &outcomes {
+                frame.relevant_jobs.extend(conflicting);
             }
         }
-        if step == frame.urgent
-            && let Err(blamed) = &options
+        if step == frame.due_step
+            && let Err(conflicting) = &outcomes
         {
-            let own = act.job().into_iter();
+            let own_job = model_op.job().into_iter();
             frame
-                .against
+                .conflicts
                 .get_or_insert_default()
-                .extend(own.chain(blamed.iter().copied()));
+                .extend(own_job.chain(conflicting.iter().copied()));
         }
-        let options = options.unwrap_or_default();
-        while let Some(option) = options.get(frame.option) {
-            frame.option += 1;
-            let done = self.tube.apply(option);
-            if self.seen.insert(self.set ^ mark(step) ^ self.tube.hash()) {
-                let jobs = option.jobs().chain(act.job()).collect();
-                return Some((matured, done, jobs));
+        let outcomes = outcomes.unwrap_or_default();
+        while let Some(outcome) = outcomes.get(frame.outcome_index) {
+            frame.outcome_index += 1;
+            let undo_step = self.tube.apply(outcome);
+            if self
+                .visited
+                .insert(self.set_hash ^ step_hash(step) ^ self.tube.hash())
+            {
+                let jobs = outcome.jobs().chain(model_op.job()).collect();
+                return Some((timers, undo_step, jobs));
             }
-            self.tube.take_back(done);
+            self.tube.undo(undo_step);
         }
-        self.tube.take_back(matured);
+        self.tube.undo(timers);
         None
     }
 
     /// Steps without an answer that can matter here.
-    fn optional_for(&self, frame: &mut Frame) -> Vec<usize> {
-        frame.touched.sort_unstable();
-        frame.touched.dedup();
-        let whole = self.optional.len() - 1;
-        let lists: Vec<usize> = if frame.all {
-            (0..=whole).collect()
+    fn relevant_optional_steps(&self, frame: &mut Frame) -> Vec<usize> {
+        frame.relevant_jobs.sort_unstable();
+        frame.relevant_jobs.dedup();
+        let tube_list = self.optional.len() - 1;
+        let lists: Vec<usize> = if frame.all_jobs_relevant {
+            (0..=tube_list).collect()
         } else {
-            frame.touched.iter().copied().chain([whole]).collect()
+            frame
+                .relevant_jobs
+                .iter()
+                .copied()
+                .chain([tube_list])
+                .collect()
         };
         let mut steps: Vec<usize> = lists
             .into_iter()
             .flat_map(|job| &self.optional[job])
             .copied()
             .collect();
-        if frame.buries && !frame.all {
+        if frame.has_bury && !frame.all_jobs_relevant {
             let all = self.optional.iter().flatten().copied();
-            let others = all.filter(|step| {
-                let Step { act, .. } = &self.steps[*step];
-                let job = act.job();
-                matches!(act, Act::Bury { .. })
-                    && job.is_none_or(|job| !frame.touched.contains(&job))
+            let other_buries = all.filter(|step| {
+                let Step { model_op, .. } = &self.steps[*step];
+                let job = model_op.job();
+                matches!(model_op, ModelOp::Bury { .. })
+                    && job.is_none_or(|job| !frame.relevant_jobs.contains(&job))
             });
-            steps.extend(others);
+            steps.extend(other_buries);
         }
         steps
             .into_iter()
-            .filter(|step| !self.used[*step] && self.steps[*step].from <= frame.horizon)
+            .filter(|step| !self.is_placed[*step] && self.steps[*step].from <= frame.latest)
             .collect()
     }
 }
 
 /// Marks a step in the hash of a set of steps.
-fn mark(step: usize) -> u128 {
+fn step_hash(step: usize) -> u128 {
     // Two rounds of splitmix64.
     let round = |salt: u64| {
         let mut word = (step as u64)

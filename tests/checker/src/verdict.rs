@@ -3,11 +3,11 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BadHistory, Invariant, Run,
-    checks::{self, searching},
+    HistoryError, Invariant, Run,
+    checks::{self, linearizability},
+    display,
     history::{Nanos, Record},
-    partition::Plan,
-    slice,
+    partition::Partition,
 };
 
 /// Findings that are told; a broken queue breaks everything.
@@ -70,12 +70,12 @@ pub struct Verdict {
 
 impl Verdict {
     /// Whether the run proves something, and nothing was broken in it.
-    pub fn is_sound(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.rejected.is_empty() && self.findings.is_empty()
     }
 
     /// The first broken invariant.
-    pub fn first(&self) -> Option<Invariant> {
+    pub fn first_violated(&self) -> Option<Invariant> {
         self.findings.first().map(|finding| finding.invariant)
     }
 }
@@ -85,35 +85,45 @@ impl Verdict {
 /// # Errors
 ///
 /// [`BadHistory`] if the records make no history.
-pub fn check(records: impl IntoIterator<Item = Record>) -> Result<Verdict, BadHistory> {
-    let run = Run::assemble(records)?;
+pub fn check(records: impl IntoIterator<Item = Record>) -> Result<Verdict, HistoryError> {
+    let run = Run::from_records(records)?;
     Ok(check_run(&run))
 }
 
 fn check_run(run: &Run) -> Verdict {
-    let plan = Plan::new(run);
+    let partition = Partition::new(run);
     let mut coverage = Coverage {
         operations: run.ops.len() as u64,
-        acknowledged: run.acknowledged(),
-        unknown: run.ops.iter().filter(|op| op.answer().is_none()).count() as u64,
+        acknowledged: run.acknowledged_count(),
+        unknown: run.ops.iter().filter(|op| op.reply().is_none()).count() as u64,
         faults: run.faults_in_effect,
-        finals: run.finals.len() as u64,
+        finals: run.final_states.len() as u64,
         ..Coverage::default()
     };
     // Jobs first: of findings of one moment theirs says most.
-    let mut lives = searching::jobs(run, &plan, &mut coverage);
-    let mut findings = std::mem::take(&mut lives.findings);
-    findings.extend(checks::conditions(run, &plan, &lives.broken, &mut coverage));
+    let mut job_results = linearizability::check_jobs(run, &partition, &mut coverage);
+    let mut findings = std::mem::take(&mut job_results.findings);
+    findings.extend(checks::check_conditions(
+        run,
+        &partition,
+        &job_results.failed_tubes,
+        &mut coverage,
+    ));
     // A tube with a broken job has no order for that reason alone.
-    let sound = findings.is_empty();
-    if sound {
-        findings.extend(searching::tubes(run, &plan, &lives, &mut coverage));
+    let passed = findings.is_empty();
+    if passed {
+        findings.extend(linearizability::check_tubes(
+            run,
+            &partition,
+            &job_results,
+            &mut coverage,
+        ));
     }
     findings.sort_by_key(|finding| finding.at);
     let more = findings.len().saturating_sub(FINDINGS_MAX) as u64;
     findings.truncate(FINDINGS_MAX);
     Verdict {
-        rejected: rejections(run, &coverage),
+        rejected: inconclusive_reasons(run, &coverage),
         findings,
         more,
         coverage,
@@ -121,39 +131,39 @@ fn check_run(run: &Run) -> Verdict {
 }
 
 /// A run that did nothing proves nothing.
-fn rejections(run: &Run, coverage: &Coverage) -> Vec<String> {
-    let demands = run.header.demands;
-    let mut rejected = Vec::new();
-    let mut demand = |what: &str, found: u64, least: u64| {
-        if found < least {
-            rejected.push(format!("{found} {what}; at least {least} are demanded"));
+fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
+    let requirements = run.header.demands;
+    let mut reasons = Vec::new();
+    let mut require = |label: &str, actual: u64, minimum: u64| {
+        if actual < minimum {
+            reasons.push(format!("{actual} {label}; at least {minimum} are demanded"));
         }
     };
-    demand(
+    require(
         "operations were acknowledged",
         coverage.acknowledged,
-        demands.acknowledged,
+        requirements.acknowledged,
     );
-    demand("faults took effect", coverage.faults, demands.faults);
-    demand(
+    require("faults took effect", coverage.faults, requirements.faults);
+    require(
         "nodes told their final state",
         coverage.finals,
-        demands.finals,
+        requirements.finals,
     );
     if run.header.managed.is_some() {
-        let found = |what| coverage.managed.get(what).copied().unwrap_or(0);
-        demand(
+        let actual = |label| coverage.managed.get(label).copied().unwrap_or(0);
+        require(
             "managed messages were acknowledged",
-            found("messages acknowledged"),
+            actual("messages acknowledged"),
             1,
         );
-        demand(
+        require(
             "scenarios have a well-formed history",
-            found("queues"),
+            actual("queues"),
             run.scenarios.len() as u64,
         );
     }
-    rejected
+    reasons
 }
 
 impl fmt::Display for Verdict {
@@ -166,7 +176,7 @@ impl fmt::Display for Verdict {
                 f,
                 "BROKEN {}: {}\n  {}",
                 finding.invariant,
-                finding.invariant.promise(),
+                finding.invariant.description(),
                 finding.words
             )?;
             for line in &finding.slice {
@@ -176,43 +186,51 @@ impl fmt::Display for Verdict {
         if self.more > 0 {
             writeln!(f, "… and {} more", self.more)?;
         }
-        let c = &self.coverage;
+        let coverage = &self.coverage;
         writeln!(
             f,
             "{} operations: {} acknowledged, {} unknown; {} faults in effect; {} final states",
-            c.operations, c.acknowledged, c.unknown, c.faults, c.finals
+            coverage.operations,
+            coverage.acknowledged,
+            coverage.unknown,
+            coverage.faults,
+            coverage.finals
         )?;
         writeln!(
             f,
             "searched exhaustively: {} jobs, {} tubes ({} operations)",
-            c.jobs_searched,
-            c.tubes_searched.len(),
-            c.tubes_searched.values().sum::<u64>()
+            coverage.jobs_searched,
+            coverage.tubes_searched.len(),
+            coverage.tubes_searched.values().sum::<u64>()
         )?;
-        if c.jobs_unfinished > 0 || !c.tubes_unfinished.is_empty() {
-            let tubes: Vec<_> = c.tubes_unfinished.keys().map(String::as_str).collect();
+        if coverage.jobs_unfinished > 0 || !coverage.tubes_unfinished.is_empty() {
+            let tubes: Vec<_> = coverage
+                .tubes_unfinished
+                .keys()
+                .map(String::as_str)
+                .collect();
             writeln!(
                 f,
                 "only necessary conditions: {} jobs, tubes {}",
-                c.jobs_unfinished,
+                coverage.jobs_unfinished,
                 tubes.join(", ")
             )?;
         }
-        let conditions: Vec<_> = c
+        let conditions: Vec<_> = coverage
             .conditions
             .iter()
-            .map(|(what, count)| format!("{count} {what}"))
+            .map(|(label, count)| format!("{count} {label}"))
             .collect();
         writeln!(f, "necessary conditions: {}", conditions.join(", "))?;
-        if !c.managed.is_empty() {
-            let counts: Vec<_> = c
+        if !coverage.managed.is_empty() {
+            let counts: Vec<_> = coverage
                 .managed
                 .iter()
-                .map(|(what, count)| format!("{count} {what}"))
+                .map(|(label, count)| format!("{count} {label}"))
                 .collect();
             writeln!(f, "managed queues: {}", counts.join(", "))?;
         }
-        let verdict = if self.is_sound() {
+        let verdict = if self.passed() {
             "SOUND"
         } else if self.findings.is_empty() {
             "REJECTED"
@@ -229,14 +247,14 @@ impl Finding {
         run: &Run,
         invariant: Invariant,
         at: Nanos,
-        words: impl fmt::Display,
-        slice: Vec<String>,
+        description: impl fmt::Display,
+        excerpt: Vec<String>,
     ) -> Self {
         Self {
             invariant,
             at,
-            words: format!("at {}: {words}", slice::moment(run, at)),
-            slice,
+            words: format!("at {}: {description}", display::format_time(run, at)),
+            slice: excerpt,
         }
     }
 }

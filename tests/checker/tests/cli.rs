@@ -14,10 +14,10 @@ const PUT: &str = r#"{"record":"invoked","t":10,"op":1,"connection":1,"call":{"d
 {"record":"replied","t":20,"op":1,"reply":{"say":"inserted","job":1}}
 "#;
 
-const LOST: &str = r#"{"record":"final","t":30,"ended":40,"node":"n0","applied":1,"digest":null,"digest_at":null,"up_to":9,"jobs":[],"tubes":[],"total_jobs":1}
+const FINAL_WITHOUT_JOB: &str = r#"{"record":"final","t":30,"ended":40,"node":"n0","applied":1,"digest":null,"digest_at":null,"up_to":9,"jobs":[],"tubes":[],"total_jobs":1}
 "#;
 
-fn file(name: &str, text: &str) -> PathBuf {
+fn write_file(name: &str, text: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     fs::write(&path, text).expect("a file");
     path
@@ -28,45 +28,45 @@ fn run(args: &[&Path]) -> Output {
     command.args(args).output().expect("it runs")
 }
 
-fn code(output: &Output) -> Option<i32> {
+fn exit_code(output: &Output) -> Option<i32> {
     output.status.code()
 }
 
 #[test]
-fn the_exit_code_says_sound_broken_or_worthless() {
-    let sound = file("sound.jsonl", &format!("{HEADER}{PUT}"));
-    let broken = file("broken.jsonl", &format!("{HEADER}{PUT}{LOST}"));
-    let idle = file("idle.jsonl", HEADER);
-    let noise = file("noise.jsonl", "hello\n");
-    assert_eq!(code(&run(&[&sound])), Some(0));
-    assert_eq!(code(&run(&[&broken])), Some(1));
-    assert_eq!(code(&run(&[&idle])), Some(2));
-    assert_eq!(code(&run(&[&noise])), Some(2));
-    assert_eq!(code(&run(&[&noise, &broken, &sound])), Some(1));
-    assert_eq!(code(&run(&[])), Some(64));
-    assert_eq!(code(&run(&[Path::new("--what")])), Some(64));
+fn the_exit_code_distinguishes_passed_failed_and_inconclusive() {
+    let passing = write_file("sound.jsonl", &format!("{HEADER}{PUT}"));
+    let failing = write_file("broken.jsonl", &format!("{HEADER}{PUT}{FINAL_WITHOUT_JOB}"));
+    let idle = write_file("idle.jsonl", HEADER);
+    let malformed = write_file("noise.jsonl", "hello\n");
+    assert_eq!(exit_code(&run(&[&passing])), Some(0));
+    assert_eq!(exit_code(&run(&[&failing])), Some(1));
+    assert_eq!(exit_code(&run(&[&idle])), Some(2));
+    assert_eq!(exit_code(&run(&[&malformed])), Some(2));
+    assert_eq!(exit_code(&run(&[&malformed, &failing, &passing])), Some(1));
+    assert_eq!(exit_code(&run(&[])), Some(64));
+    assert_eq!(exit_code(&run(&[Path::new("--what")])), Some(64));
 }
 
 #[test]
-fn it_tells_people_and_programs_what_is_broken() {
-    let broken = file("told.jsonl", &format!("{HEADER}{PUT}{LOST}"));
-    let told = String::from_utf8(run(&[&broken]).stdout).expect("text");
+fn violations_are_reported_as_text_and_as_json() {
+    let failing = write_file("told.jsonl", &format!("{HEADER}{PUT}{FINAL_WITHOUT_JOB}"));
+    let output = String::from_utf8(run(&[&failing]).stdout).expect("text");
     assert!(
-        told.contains("BROKEN I1: an acknowledged put is never lost"),
-        "{told}"
+        output.contains("BROKEN I1: an acknowledged put is never lost"),
+        "{output}"
     );
     assert!(
-        told.contains("put 0 0 10 2 [a] in t → INSERTED 1"),
-        "{told}"
+        output.contains("put 0 0 10 2 [a] in t → INSERTED 1"),
+        "{output}"
     );
-    let told = run(&[Path::new("--json"), &broken]).stdout;
-    let told: serde_json::Value = serde_json::from_slice(&told).expect("one object");
-    assert_eq!(told["sound"], false);
-    assert_eq!(told["verdict"]["findings"][0]["invariant"], "I1");
-    let noise = file("words.jsonl", &format!("{HEADER}hello\n"));
-    let words = String::from_utf8(run(&[&noise]).stderr).expect("text");
+    let output = run(&[Path::new("--json"), &failing]).stdout;
+    let output: serde_json::Value = serde_json::from_slice(&output).expect("one object");
+    assert_eq!(output["sound"], false);
+    assert_eq!(output["verdict"]["findings"][0]["invariant"], "I1");
+    let malformed = write_file("words.jsonl", &format!("{HEADER}hello\n"));
+    let stderr = String::from_utf8(run(&[&malformed]).stderr).expect("text");
     assert!(
-        words.contains("line 3 is no record of a history"),
-        "{words}"
+        stderr.contains("line 3 is no record of a history"),
+        "{stderr}"
     );
 }

@@ -7,23 +7,27 @@ use std::{
 };
 
 use tempfile::TempDir;
-use trellis_testkit::process::{Killed, free_port, temporary_folder};
+use trellis_testkit::process::{KillOnDrop, free_port, temporary_dir};
 use trellis_tests::{Nodes, wait_for};
 
-const SHIPPED: &str = include_str!("../../../deploy/compose/haproxy.cfg");
+const SHIPPED_CONFIG: &str = include_str!("../../../deploy/compose/haproxy.cfg");
 
 pub(super) struct Balancer {
     pub(super) address: SocketAddr,
-    _process: Killed,
+    _process: KillOnDrop,
     _directory: TempDir,
 }
 
 impl Balancer {
     pub(super) fn start(nodes: &Nodes) -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], free_port().expect("a port")));
-        let start = SHIPPED.find("\ndefaults").expect("the defaults section");
-        let end = SHIPPED.find("\nlisten api").expect("the HTTP section");
-        let mut config = format!("global\n    maxconn 400\n{}\n", &SHIPPED[start..end])
+        let start = SHIPPED_CONFIG
+            .find("\ndefaults")
+            .expect("the defaults section");
+        let end = SHIPPED_CONFIG
+            .find("\nlisten api")
+            .expect("the HTTP section");
+        let mut config = format!("global\n    maxconn 400\n{}\n", &SHIPPED_CONFIG[start..end])
             .replace(" resolvers names init-addr last,libc,none", "")
             .replace("bind :11300", &format!("bind {address}"));
         for node in 0..3 {
@@ -34,7 +38,7 @@ impl Balancer {
             );
             config = config.replace(&format!("trellis-{node}:11300"), &server);
         }
-        let directory = temporary_folder().expect("a directory");
+        let directory = temporary_dir().expect("a directory");
         let file = directory.path().join("haproxy.cfg");
         fs::write(&file, config).expect("a file");
         let mut command = Command::new("haproxy");
@@ -43,7 +47,7 @@ impl Balancer {
             .arg(&file)
             .stdout(Stdio::null())
             .spawn();
-        let process = Killed(process.expect("HAProxy is installed"));
+        let process = KillOnDrop(process.expect("HAProxy is installed"));
         wait_for("HAProxy", || TcpStream::connect(address));
         Self {
             address,

@@ -46,8 +46,8 @@ fn check(event: Event, workers: usize, job_seconds: u64) {
         Event::RollingRestart => {
             for node in [follower, (leader + 2) % 3, leader] {
                 assert!(nodes.stop(node).success(), "{}", nodes.log(node));
-                nodes.run(node);
-                nodes.wait_until_all_serve();
+                nodes.start_node(node);
+                nodes.wait_until_ready();
                 // Gives the restarted node its share of the workers.
                 programs.wait_for_runs(1);
             }
@@ -62,7 +62,7 @@ fn check(event: Event, workers: usize, job_seconds: u64) {
             nodes.kill(node);
             thread::sleep(IN_TRANSIT);
             let in_transit = programs.report();
-            nodes.run(node);
+            nodes.start_node(node);
             in_transit
         }
         Event::FrozenFollower => {
@@ -74,7 +74,7 @@ fn check(event: Event, workers: usize, job_seconds: u64) {
             in_transit
         }
     };
-    nodes.wait_until_all_serve();
+    nodes.wait_until_ready();
     programs.wait_for_runs(workers);
 
     programs.stop_producers();
@@ -103,7 +103,7 @@ fn check(event: Event, workers: usize, job_seconds: u64) {
                 && in_transit
                     .0
                     .get(name)
-                    .is_some_and(|it| it.puts.contains(key))
+                    .is_some_and(|earlier| earlier.puts.contains(key))
         };
         let failed: Vec<_> = counts
             .failed

@@ -15,7 +15,7 @@ use std::{
 };
 
 use tempfile::TempDir;
-use trellis_testkit::process::{Killed, temporary_folder};
+use trellis_testkit::process::{KillOnDrop, temporary_dir};
 use trellis_tests::wait_for;
 
 use super::report::{Counts, Report};
@@ -74,7 +74,7 @@ impl Programs {
     /// Starts `workers` workers, a long-lived producer and a connect-per-request producer for each application.
     pub(super) fn start(address: SocketAddr, workers: usize, job_seconds: u64) -> Self {
         let mut programs = Self {
-            directory: temporary_folder().expect("a directory"),
+            directory: temporary_dir().expect("a directory"),
             stop_producers: Arc::default(),
             stop_workers: Arc::default(),
             supervisors: Vec::new(),
@@ -151,7 +151,7 @@ impl Programs {
             let stopped = self
                 .supervisors
                 .iter()
-                .filter(|it| it.is_finished())
+                .filter(|supervisor| supervisor.is_finished())
                 .count();
             (stopped >= producers).then_some(()).ok_or(stopped)
         });
@@ -178,12 +178,12 @@ fn append(path: &Path) -> File {
 }
 
 fn supervise(mut command: Command, mut events: &File, stop: &AtomicBool) {
-    let mut process = Killed(command.spawn().expect("sh runs"));
+    let mut process = KillOnDrop(command.spawn().expect("sh runs"));
     while !stop.load(Ordering::Relaxed) {
         thread::sleep(Duration::from_millis(200));
         if process.0.try_wait().expect("a child").is_some() {
             events.write_all(b"exit\n").expect("a file");
-            process = Killed(command.spawn().expect("sh runs"));
+            process = KillOnDrop(command.spawn().expect("sh runs"));
         }
     }
 }

@@ -54,7 +54,7 @@ impl Counts {
     }
 
     fn row(&self) -> [usize; COLUMNS.len()] {
-        let unrun = self
+        let never_run = self
             .failed
             .iter()
             .filter(|key| !self.runs.contains_key(*key));
@@ -63,7 +63,7 @@ impl Counts {
             self.lost().len(),
             self.repeated().len(),
             self.failed.len(),
-            unrun.count(),
+            never_run.count(),
             self.exits,
             self.failed_puts,
         ]
@@ -82,8 +82,12 @@ const COLUMNS: [&str; 7] = [
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let total: [usize; COLUMNS.len()] =
-            std::array::from_fn(|column| self.0.values().map(|it| it.row()[column]).sum());
+        let total: [usize; COLUMNS.len()] = std::array::from_fn(|column| {
+            self.0
+                .values()
+                .map(|application| application.row()[column])
+                .sum()
+        });
         writeln!(
             f,
             "{:18}{}",

@@ -5,5 +5,5 @@
 //! over an abstract log. It is explored to its end, or walked through at random; and each rule of
 //! the protocol is dropped in turn to see that something notices.
 
+pub mod cluster;
 pub mod model;
-pub mod whole;

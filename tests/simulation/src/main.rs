@@ -5,34 +5,34 @@ use std::{ops::RangeInclusive, path::PathBuf, process::ExitCode, time::Duration}
 
 use clap::{Parser, Subcommand};
 use trellis_sim::{
-    model::{Rule, Violation, catch, explore, kind_of, scenarios, walk},
-    whole::{Plan, Series, play, play_all},
+    cluster::{RunConfig, SeedSeries, run_seed, run_series},
+    model::{Rule, Violation, explore, run_mutation, scenarios, violation_kind, walk},
 };
 
 #[derive(Parser)]
 #[command(name = "trellis-sim", about, version)]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    what: Mode,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Mode {
     /// The protocol as a small model.
     #[command(subcommand)]
-    Model(Model),
+    Model(ModelCommand),
     /// Whole nodes in simulated time, with faults. Exit code 1: a promise was broken; 2: a run proves
     /// nothing.
-    Whole(Whole),
+    Whole(ClusterArgs),
 }
 
 #[derive(clap::Args)]
-struct Whole {
+struct ClusterArgs {
     /// One seed.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
     /// Seeds from the first to the last, like 1..500.
-    #[arg(long, value_parser = range)]
+    #[arg(long, value_parser = parse_range)]
     seeds: Option<RangeInclusive<u64>>,
     /// How many at the same time.
     #[arg(long, default_value_t = 2)]
@@ -61,7 +61,7 @@ struct Whole {
 }
 
 #[derive(Subcommand)]
-enum Model {
+enum ModelCommand {
     /// Look at every state that small worlds can come to.
     Exhaustive {
         /// Only this one.
@@ -107,79 +107,81 @@ enum Model {
 }
 
 fn main() -> ExitCode {
-    let model = match Arguments::parse().what {
-        What::Model(model) => model,
-        What::Whole(whole) => return wholes(whole),
+    let command = match Arguments::parse().what {
+        Mode::Model(command) => command,
+        Mode::Whole(args) => return simulate_cluster(args),
     };
-    let sound = match model {
-        Model::Exhaustive {
+    let passed = match command {
+        ModelCommand::Exhaustive {
             scenario,
             states,
             seconds,
             drop,
-        } => exhaustive(scenario.as_deref(), states, seconds, drop),
-        Model::Walk {
+        } => run_exhaustive(scenario.as_deref(), states, seconds, drop),
+        ModelCommand::Walk {
             seed,
             seconds,
             walks,
             drop,
-        } => walks_from(seed, seconds, walks, drop),
-        Model::Mutations {
+        } => run_walks(seed, seconds, walks, drop),
+        ModelCommand::Mutations {
             seed,
             seconds,
             traces,
-        } => mutations(seed, seconds, traces),
+        } => run_mutations(seed, seconds, traces),
     };
-    match sound {
+    match passed {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     }
 }
 
-fn range(text: &str) -> Result<RangeInclusive<u64>, String> {
-    let number = |text: &str| text.parse::<u64>().map_err(|error| error.to_string());
+fn parse_range(text: &str) -> Result<RangeInclusive<u64>, String> {
+    let parse_number = |text: &str| text.parse::<u64>().map_err(|error| error.to_string());
     match text.split_once("..") {
-        Some((first, last)) => Ok(number(first)?..=number(last.trim_start_matches('='))?),
-        None => Ok(number(text)?..=number(text)?),
+        Some((first, last)) => {
+            Ok(parse_number(first)?..=parse_number(last.trim_start_matches('='))?)
+        }
+        None => Ok(parse_number(text)?..=parse_number(text)?),
     }
 }
 
-fn wholes(whole: Whole) -> ExitCode {
-    let commit = whole.commit.clone().unwrap_or_else(head);
-    if let Err(error) = std::fs::create_dir_all(&whole.histories) {
-        eprintln!("trellis-sim: {}: {error}", whole.histories.display());
+fn simulate_cluster(args: ClusterArgs) -> ExitCode {
+    let commit = args.commit.clone().unwrap_or_else(git_head);
+    if let Err(error) = std::fs::create_dir_all(&args.histories) {
+        eprintln!("trellis-sim: {}: {error}", args.histories.display());
         return ExitCode::from(74);
     }
-    if let Some(seeds) = whole.seeds.clone() {
+    if let Some(seeds) = args.seeds.clone() {
         println!(
             "seeds {}..{} of commit {commit}; replay one: make sim SEED=n",
             seeds.start(),
             seeds.end()
         );
-        let series = Series {
+        let series = SeedSeries {
             seeds,
-            jobs: whole.jobs,
-            seconds: whole.seconds,
-            folder: whole.histories,
+            jobs: args.jobs,
+            seconds: args.seconds,
+            history_dir: args.histories,
             commit,
-            all: whole.all,
-            results: whole.results,
-            bug: whole.bug,
+            keep_going: args.all,
+            results: args.results,
+            bug: args.bug,
         };
-        return match play_all(&series) {
+        return match run_series(&series) {
             true => ExitCode::SUCCESS,
             false => ExitCode::FAILURE,
         };
     }
-    let seed = whole.seed.unwrap_or(1);
+    let seed = args.seed.unwrap_or(1);
     if std::env::var_os("TRELLIS_SIM_CHANCE").is_none() {
-        return again_with_chance(seed, whole.bug.as_deref());
+        return rerun_deterministically(seed, args.bug.as_deref());
     }
-    one_whole(&whole, seed, commit)
+    simulate_seed(&args, seed, commit)
 }
 
 /// What is checked out, if git knows.
-fn head() -> String {
+fn git_head() -> String {
     let git = std::process::Command::new("git")
         .args(["rev-parse", "--short", "HEAD"])
         .output();
@@ -189,8 +191,8 @@ fn head() -> String {
 }
 
 /// The same once more, with chance that follows from the seed.
-fn again_with_chance(seed: u64, bug: Option<&str>) -> ExitCode {
-    let again = std::env::current_exe().and_then(|program| {
+fn rerun_deterministically(seed: u64, bug: Option<&str>) -> ExitCode {
+    let result = std::env::current_exe().and_then(|program| {
         let mut command = std::process::Command::new(program);
         command.args(std::env::args_os().skip(1));
         command.env("TRELLIS_SIM_CHANCE", seed.to_string());
@@ -199,7 +201,7 @@ fn again_with_chance(seed: u64, bug: Option<&str>) -> ExitCode {
         }
         command.status()
     });
-    match again {
+    match result {
         Ok(status) => ExitCode::from(u8::try_from(status.code().unwrap_or(70)).unwrap_or(70)),
         Err(error) => {
             eprintln!("trellis-sim: cannot start itself again: {error}");
@@ -208,8 +210,8 @@ fn again_with_chance(seed: u64, bug: Option<&str>) -> ExitCode {
     }
 }
 
-fn one_whole(whole: &Whole, seed: u64, commit: String) -> ExitCode {
-    let seconds = whole.seconds;
+fn simulate_seed(args: &ClusterArgs, seed: u64, commit: String) -> ExitCode {
+    let seconds = args.seconds;
     println!("seed {seed} of commit {commit}; replay: make sim SEED={seed} SECONDS={seconds}");
     let filter = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("off"));
@@ -218,16 +220,16 @@ fn one_whole(whole: &Whole, seed: u64, commit: String) -> ExitCode {
         .with_writer(std::io::stderr)
         .without_time()
         .init();
-    let history = whole.histories.join(format!("seed-{seed}.jsonl"));
-    let plan = Plan {
+    let history = args.histories.join(format!("seed-{seed}.jsonl"));
+    let config = RunConfig {
         seed,
         seconds,
         commit,
     };
-    let outcome = match play(&plan, &history) {
+    let outcome = match run_seed(&config, &history) {
         Ok(outcome) => outcome,
-        Err(words) => {
-            println!("{words}");
+        Err(message) => {
+            println!("{message}");
             return ExitCode::from(2);
         }
     };
@@ -237,7 +239,7 @@ fn one_whole(whole: &Whole, seed: u64, commit: String) -> ExitCode {
         outcome.simulated_ms as f64 / 1e3,
         outcome.nodes,
     );
-    if let Some(file) = &whole.outcome {
+    if let Some(file) = &args.outcome {
         let written = serde_json::to_vec(&outcome)
             .map_err(std::io::Error::from)
             .and_then(|text| std::fs::write(file, text));
@@ -246,116 +248,130 @@ fn one_whole(whole: &Whole, seed: u64, commit: String) -> ExitCode {
             return ExitCode::from(2);
         }
         // Only failures are worth the room.
-        if outcome.is_sound() && std::fs::remove_file(&history).is_ok() {
+        if outcome.passed() && std::fs::remove_file(&history).is_ok() {
             return ExitCode::SUCCESS;
         }
     }
     println!("history: {}", history.display());
-    match (outcome.is_sound(), outcome.is_rejected()) {
+    match (outcome.passed(), outcome.is_inconclusive()) {
         (true, _) => ExitCode::SUCCESS,
         (_, true) => ExitCode::from(2),
         _ => ExitCode::FAILURE,
     }
 }
 
-fn exhaustive(only: Option<&str>, states: usize, seconds: u64, drop: Option<Rule>) -> bool {
-    let mut sound = true;
-    let mut any = false;
+fn run_exhaustive(
+    only: Option<&str>,
+    states_max: usize,
+    seconds: u64,
+    dropped_rule: Option<Rule>,
+) -> bool {
+    let mut passed = true;
+    let mut any_matched = false;
     for mut scenario in scenarios() {
         if only.is_some_and(|only| only != scenario.name) {
             continue;
         }
-        any = true;
-        scenario.setup.dropped = drop;
-        let explored = explore(&scenario.setup, states, Duration::from_secs(seconds));
+        any_matched = true;
+        scenario.setup.dropped_rule = dropped_rule;
+        let result = explore(&scenario.setup, states_max, Duration::from_secs(seconds));
         println!(
             "{:<30} {:>9} states {:>10} steps {:>7} at rest, depth {:>3}, {}",
             scenario.name,
-            explored.states,
-            explored.steps,
-            explored.rests,
-            explored.depth,
-            match (&explored.violation, explored.complete) {
+            result.states,
+            result.steps,
+            result.quiescent_states,
+            result.depth,
+            match (&result.violation, result.complete) {
                 (Some(_), _) => "BROKEN",
                 (None, true) => "all of them",
                 (None, false) => "not all of them",
             }
         );
-        if let Some(violation) = explored.violation {
-            println!("replay: {}", exhaustive_line(scenario.name, drop));
-            show(&violation);
-            sound = false;
+        if let Some(violation) = result.violation {
+            println!(
+                "replay: {}",
+                exhaustive_command(scenario.name, dropped_rule)
+            );
+            print_violation(&violation);
+            passed = false;
         }
     }
-    if !any {
+    if !any_matched {
         let names: Vec<_> = scenarios().iter().map(|scenario| scenario.name).collect();
         eprintln!("no such scenario; there are {}", names.join(", "));
     }
-    sound && any
+    passed && any_matched
 }
 
-fn walks_from(seed: u64, seconds: u64, walks: u64, drop: Option<Rule>) -> bool {
-    println!("seed {seed}; replay: {}", walk_line(seed, None, drop));
-    let walked = walk(seed, drop, walks, Duration::from_secs(seconds));
-    println!("{} walks, {} steps", walked.walks, walked.steps);
-    match walked.violation {
+fn run_walks(seed: u64, seconds: u64, walks_max: u64, dropped_rule: Option<Rule>) -> bool {
+    println!(
+        "seed {seed}; replay: {}",
+        walk_command(seed, None, dropped_rule)
+    );
+    let result = walk(seed, dropped_rule, walks_max, Duration::from_secs(seconds));
+    println!("{} walks, {} steps", result.walks, result.steps);
+    match result.violation {
         None => true,
         Some((seed, violation)) => {
-            println!("replay: {}", walk_line(seed, Some(1), drop));
-            show(&violation);
+            println!("replay: {}", walk_command(seed, Some(1), dropped_rule));
+            print_violation(&violation);
             false
         }
     }
 }
 
-fn mutations(seed: u64, seconds: u64, traces: bool) -> bool {
-    println!("seed {seed}; replay: {LINE} model mutations --seed {seed} --seconds {seconds}");
+fn run_mutations(seed: u64, seconds: u64, print_traces: bool) -> bool {
+    println!("seed {seed}; replay: {CARGO_RUN} model mutations --seed {seed} --seconds {seconds}");
     println!(
         "{:<20} {:<28} {:>9} {:>10} {:>9} {:>7}  breach",
         "rule dropped", "caught by", "tries", "steps", "seed", "took"
     );
-    let mut all = true;
+    let mut all_caught = true;
     for rule in Rule::all() {
-        let caught = catch(*rule, seed, Duration::from_secs(seconds));
-        all &= caught.violation.is_some();
+        let result = run_mutation(*rule, seed, Duration::from_secs(seconds));
+        all_caught &= result.violation.is_some();
         println!(
             "{:<20} {:<28} {:>9} {:>10} {:>9} {:>6.1}s  {}",
             rule.name(),
-            caught.by.as_deref().unwrap_or("NOT CAUGHT"),
-            caught.tries,
-            caught.steps,
-            caught.seed.map_or("-".to_owned(), |seed| seed.to_string()),
-            caught.took.as_secs_f64(),
-            caught
+            result.caught_by.as_deref().unwrap_or("NOT CAUGHT"),
+            result.attempts,
+            result.steps,
+            result.seed.map_or("-".to_owned(), |seed| seed.to_string()),
+            result.elapsed.as_secs_f64(),
+            result
                 .violation
                 .as_ref()
-                .map_or("", |violation| kind_of(&violation.breach)),
+                .map_or("", |violation| violation_kind(&violation.message)),
         );
-        if traces && let Some(violation) = caught.violation {
-            show(&violation);
+        if print_traces && let Some(violation) = result.violation {
+            print_violation(&violation);
         }
     }
-    all
+    all_caught
 }
 
-const LINE: &str = "cargo run -p trellis-sim --release --";
+const CARGO_RUN: &str = "cargo run -p trellis-sim --release --";
 
-fn walk_line(seed: u64, walks: Option<u64>, drop: Option<Rule>) -> String {
+fn walk_command(seed: u64, walks: Option<u64>, dropped_rule: Option<Rule>) -> String {
     let walks = walks.map_or(String::new(), |walks| format!(" --walks {walks}"));
-    format!("{LINE} model walk --seed {seed}{walks}{}", drop_line(drop))
-}
-
-fn exhaustive_line(scenario: &str, drop: Option<Rule>) -> String {
     format!(
-        "{LINE} model exhaustive --scenario {scenario}{}",
-        drop_line(drop)
+        "{CARGO_RUN} model walk --seed {seed}{walks}{}",
+        drop_option(dropped_rule)
     )
 }
 
-fn drop_line(drop: Option<Rule>) -> String {
-    drop.map_or(String::new(), |rule| format!(" --drop {}", rule.name()))
+fn exhaustive_command(scenario: &str, dropped_rule: Option<Rule>) -> String {
+    format!(
+        "{CARGO_RUN} model exhaustive --scenario {scenario}{}",
+        drop_option(dropped_rule)
+    )
 }
 
-fn show(violation: &Violation) {
+fn drop_option(dropped_rule: Option<Rule>) -> String {
+    dropped_rule.map_or(String::new(), |rule| format!(" --drop {}", rule.name()))
+}
+
+fn print_violation(violation: &Violation) {
     print!("{violation}");
 }

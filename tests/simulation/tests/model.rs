@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use trellis_sim::model::{Rule, explore, kind_of, scenarios, walk};
+use trellis_sim::model::{Rule, explore, scenarios, violation_kind, walk};
 
 /// More than any of these may take; they end by states and walks.
-const LONG: Duration = Duration::from_secs(600);
+const TIME_LIMIT: Duration = Duration::from_secs(600);
 
 #[test]
-fn small_worlds_keep_all_promises_in_every_order() {
+fn a_bounded_search_of_each_scenario_finds_no_violation() {
     for scenario in scenarios() {
-        let explored = explore(&scenario.setup, 4_000, LONG);
-        if let Some(violation) = explored.violation {
+        let result = explore(&scenario.setup, 4_000, TIME_LIMIT);
+        if let Some(violation) = result.violation {
             panic!("{}: {violation}", scenario.name);
         }
     }
@@ -24,47 +24,55 @@ fn a_crash_and_an_election_are_explored_to_the_end() {
         .into_iter()
         .find(|scenario| scenario.name == "crash-and-election")
         .expect("a scenario of that name");
-    let explored = explore(&scenario.setup, usize::MAX, LONG);
-    assert!(explored.violation.is_none(), "{:?}", explored.violation);
-    assert!(explored.complete);
-    assert!(explored.rests > 0, "some of it comes to rest");
+    let result = explore(&scenario.setup, usize::MAX, TIME_LIMIT);
+    assert!(result.violation.is_none(), "{:?}", result.violation);
+    assert!(result.complete);
+    assert!(result.quiescent_states > 0, "some states are quiescent");
 }
 
 #[test]
-fn walks_through_random_worlds_break_no_promise() {
-    let walked = walk(1, None, 5_000, LONG);
-    if let Some((seed, violation)) = walked.violation {
+fn random_walks_find_no_violation() {
+    let result = walk(1, None, 5_000, TIME_LIMIT);
+    if let Some((seed, violation)) = result.violation {
         panic!(
             "replay: cargo run -p trellis-sim --release -- model walk --seed {seed} --walks 1\n{violation}"
         );
     }
-    assert_eq!(walked.walks, 5_000);
+    assert_eq!(result.walks, 5_000);
 }
 
 #[test]
-fn the_same_seed_is_the_same_walk() {
-    let steps = || walk(4_711, None, 50, LONG).steps;
+fn a_seed_reproduces_its_walk() {
+    let steps = || walk(4_711, None, 50, TIME_LIMIT).steps;
     assert_eq!(steps(), steps());
-    let broken = || {
-        let (seed, violation) = walk(1, Some(Rule::Dedupe), 200, LONG)
+    let first_violation = || {
+        let (seed, violation) = walk(1, Some(Rule::Dedupe), 200, TIME_LIMIT)
             .violation
-            .expect("a breach");
+            .expect("a violation");
         (seed, violation.to_string())
     };
-    assert_eq!(broken(), broken(), "to the last step of its trace");
+    assert_eq!(
+        first_violation(),
+        first_violation(),
+        "the traces are identical"
+    );
 }
 
 #[test]
-fn whichever_rule_is_dropped_is_missed() {
+fn dropping_any_rule_causes_a_violation() {
     for rule in Rule::all() {
-        let walked = walk(1, Some(*rule), 5_000, LONG);
-        assert!(walked.violation.is_some(), "nobody misses {}", rule.name());
+        let result = walk(1, Some(*rule), 5_000, TIME_LIMIT);
+        assert!(
+            result.violation.is_some(),
+            "dropping {} causes no violation",
+            rule.name()
+        );
     }
 }
 
 /// A breach says what is broken, so the first one has to be the right one.
 #[test]
-fn what_is_missed_has_the_right_name() {
+fn a_dropped_rule_causes_the_expected_kind_of_violation() {
     let kinds = [
         (Rule::Dedupe, "DOUBLE"),
         (Rule::Unopened, "ENDED"),
@@ -75,9 +83,9 @@ fn what_is_missed_has_the_right_name() {
         (Rule::SureReference, "TUBE"),
     ];
     for (rule, kind) in kinds {
-        let (_, violation) = walk(1, Some(rule), 5_000, LONG)
+        let (_, violation) = walk(1, Some(rule), 5_000, TIME_LIMIT)
             .violation
-            .expect("a breach");
-        assert_eq!(kind_of(&violation.breach), kind, "{violation}");
+            .expect("a violation");
+        assert_eq!(violation_kind(&violation.message), kind, "{violation}");
     }
 }

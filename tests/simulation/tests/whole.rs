@@ -14,39 +14,39 @@ use trellis_types::JobId;
 
 const SIM: &str = env!("CARGO_BIN_EXE_trellis-sim");
 
-fn whole(folder: &Path, arguments: &[&str]) -> Output {
+fn run_simulation(dir: &Path, arguments: &[&str]) -> Output {
     Command::new(SIM)
         .args(["whole", "--commit", "test", "--histories"])
-        .arg(folder)
+        .arg(dir)
         .args(arguments)
         .output()
         .expect("the simulation starts")
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     text(&output.stdout) + &text(&output.stderr)
 }
 
 #[test]
-fn one_seed_is_one_history_byte_for_byte() {
-    let once = tempfile::tempdir().expect("a folder");
-    let twice = tempfile::tempdir().expect("a folder");
+fn a_seed_reproduces_its_history_byte_for_byte() {
+    let first_dir = tempfile::tempdir().expect("a temporary directory");
+    let second_dir = tempfile::tempdir().expect("a temporary directory");
     // Snapshots, lost disks, kills: whatever it is, it is the same again.
     for seed in ["4", "12"] {
         let mut histories = Vec::new();
-        for folder in [once.path(), twice.path()] {
-            let output = whole(folder, &["--seed", seed, "--seconds", "12"]);
-            let file = folder.join(format!("seed-{seed}.jsonl"));
+        for dir in [first_dir.path(), second_dir.path()] {
+            let output = run_simulation(dir, &["--seed", seed, "--seconds", "12"]);
+            let file = dir.join(format!("seed-{seed}.jsonl"));
             let history = std::fs::read(&file).unwrap_or_default();
-            assert!(history.len() > 100_000, "{}", said(&output));
+            assert!(history.len() > 100_000, "{}", output_text(&output));
             histories.push(history);
         }
-        let differs = histories[0]
+        let first_difference = histories[0]
             .split(|byte| *byte == b'\n')
             .zip(histories[1].split(|byte| *byte == b'\n'))
             .find(|(one, other)| one != other);
-        if let Some((one, other)) = differs {
+        if let Some((one, other)) = first_difference {
             let text = |line| String::from_utf8_lossy(line).into_owned();
             panic!(
                 "seed {seed} first differs at\n{}\n{}",
@@ -59,31 +59,31 @@ fn one_seed_is_one_history_byte_for_byte() {
 }
 
 #[test]
-fn some_seeds_keep_all_promises() {
+fn the_first_seeds_pass() {
     // The first of them found a leader that proposed ticks as fast as it could when it had lost its
     // majority, and so would stand still in simulated time.
     run_seeds("1..4");
 }
 
 #[test]
-fn more_seeds_keep_all_promises() {
+fn more_seeds_pass() {
     // About one seed in three has a batch, so only this test runs enough of them to expect one.
     assert!(run_seeds("5..12") > 0, "no seed sent webhooks in a batch");
 }
 
 /// Runs a range of seeds, which must pass. Returns the number of webhooks that were sent in batches.
 fn run_seeds(range: &str) -> u64 {
-    let folder = tempfile::tempdir().expect("a folder");
-    let results = folder.path().join("results.jsonl");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let results = dir.path().join("results.jsonl");
     let path = results.to_str().expect("a UTF-8 path");
-    let output = whole(
-        folder.path(),
+    let output = run_simulation(
+        dir.path(),
         &["--seeds", range, "--seconds", "25", "--results", path],
     );
     assert!(
         output.status.success(),
         "replay: make sim SEED=<of the broken one> SECONDS=25\n{}",
-        said(&output)
+        output_text(&output)
     );
     let results = std::fs::read_to_string(&results).expect("the results");
     let batched = results.lines().filter_map(|line| {
@@ -93,56 +93,63 @@ fn run_seeds(range: &str) -> u64 {
 }
 
 #[test]
-fn a_run_in_which_nothing_was_broken_proves_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let output = whole(folder.path(), &["--seed", "1", "--seconds", "0"]);
-    assert_eq!(output.status.code(), Some(2), "{}", said(&output));
-    assert!(said(&output).contains("REJECTED"), "{}", said(&output));
+fn a_run_without_faults_is_inconclusive() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let output = run_simulation(dir.path(), &["--seed", "1", "--seconds", "0"]);
+    assert_eq!(output.status.code(), Some(2), "{}", output_text(&output));
+    assert!(
+        output_text(&output).contains("REJECTED"),
+        "{}",
+        output_text(&output)
+    );
 }
 
 /// The checker's own stories are short. Here it must find one lie among thousands of answers, while nodes die and
 /// outcomes are unknown.
 #[test]
-fn one_lie_in_a_sound_history_is_found() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let output = whole(folder.path(), &["--seed", "1", "--seconds", "25"]);
-    let history = history::read_file(&folder.path().join("seed-1.jsonl")).expect("a history");
+fn the_checker_finds_one_violation_injected_into_a_valid_history() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let output = run_simulation(dir.path(), &["--seed", "1", "--seconds", "25"]);
+    let history = history::read_file(&dir.path().join("seed-1.jsonl")).expect("a history");
     let verdict = check(history.clone()).expect("a history");
-    assert!(verdict.is_sound(), "{verdict}\n{}", said(&output));
+    assert!(verdict.passed(), "{verdict}\n{}", output_text(&output));
 
-    let lies: [(Invariant, Lie); 4] = [
-        (Invariant::I1, lose),
-        (Invariant::I2, bring_back),
-        (Invariant::I11, let_a_node_differ),
-        (Invariant::I20, change_a_byte),
+    let corruptions: [(Invariant, Corruption); 4] = [
+        (Invariant::I1, lose_job),
+        (Invariant::I2, redeliver_deleted_job),
+        (Invariant::I11, corrupt_digest),
+        (Invariant::I20, corrupt_body),
     ];
-    for (broken, lie) in lies {
-        let verdict = check(lie(history.clone())).expect("a history");
-        let found = verdict.findings.iter().any(|it| it.invariant == broken);
-        assert!(found, "{broken} is broken:\n{verdict}");
+    for (invariant, corrupt) in corruptions {
+        let verdict = check(corrupt(history.clone())).expect("a history");
+        let found = verdict
+            .findings
+            .iter()
+            .any(|finding| finding.invariant == invariant);
+        assert!(found, "{invariant} must be reported:\n{verdict}");
     }
 }
 
 /// A history with a lie in it.
-type Lie = fn(Vec<Record>) -> Vec<Record>;
+type Corruption = fn(Vec<Record>) -> Vec<Record>;
 
 /// The question that had this job deleted, and the job: in the middle of the run.
-fn a_delete(history: &[Record]) -> (usize, JobId) {
-    let deletes = history.iter().enumerate().filter_map(|(at, record)| {
+fn middle_delete(history: &[Record]) -> (usize, JobId) {
+    let deletes = history.iter().enumerate().filter_map(|(index, record)| {
         let Record::Invoked { op, call: Call::Delete { job }, .. } = record else {
             return None;
         };
-        let done = |it: &Record| matches!(it, Record::Replied { op: of, reply: Reply::Deleted, .. } if of == op);
-        history[at..].iter().any(done).then_some((at, *job))
+        let is_acknowledgement = |other: &Record| matches!(other, Record::Replied { op: replied_op, reply: Reply::Deleted, .. } if replied_op == op);
+        history[index..].iter().any(is_acknowledgement).then_some((index, *job))
     });
     let deletes: Vec<_> = deletes.collect();
     deletes[deletes.len() / 2]
 }
 
 /// Nobody ever got the job, and it is gone.
-fn lose(mut history: Vec<Record>) -> Vec<Record> {
-    let (_, lost) = a_delete(&history);
-    let about_it = |record: &Record| match record {
+fn lose_job(mut history: Vec<Record>) -> Vec<Record> {
+    let (_, lost) = middle_delete(&history);
+    let op_on_lost_job = |record: &Record| match record {
         Record::Invoked { op, call, .. } if call.job() == Some(lost) => Some(*op),
         Record::Replied {
             op,
@@ -151,10 +158,10 @@ fn lose(mut history: Vec<Record>) -> Vec<Record> {
         } if *job == lost => Some(*op),
         _ => None,
     };
-    let gone: Vec<u64> = history.iter().filter_map(about_it).collect();
+    let removed_ops: Vec<u64> = history.iter().filter_map(op_on_lost_job).collect();
     history.retain(|record| match record {
         Record::Invoked { op, .. } | Record::Replied { op, .. } | Record::Unknown { op, .. } => {
-            !gone.contains(op)
+            !removed_ops.contains(op)
         }
         _ => true,
     });
@@ -162,8 +169,8 @@ fn lose(mut history: Vec<Record>) -> Vec<Record> {
 }
 
 /// A deleted job is delivered once more, to the last who is told of one.
-fn bring_back(mut history: Vec<Record>) -> Vec<Record> {
-    let (deleted_at, deleted) = a_delete(&history);
+fn redeliver_deleted_job(mut history: Vec<Record>) -> Vec<Record> {
+    let (deleted_at, deleted) = middle_delete(&history);
     let body = history.iter().find_map(|record| match record {
         Record::Replied {
             reply: Reply::Reserved { job, body },
@@ -171,7 +178,7 @@ fn bring_back(mut history: Vec<Record>) -> Vec<Record> {
         } if *job == deleted => Some(body.clone()),
         _ => None,
     });
-    let later = history
+    let later_deliveries = history
         .iter_mut()
         .skip(deleted_at)
         .filter_map(|record| match record {
@@ -181,12 +188,12 @@ fn bring_back(mut history: Vec<Record>) -> Vec<Record> {
             } => Some((job, body)),
             _ => None,
         });
-    let (job, its_body) = later.last().expect("a later delivery");
-    (*job, *its_body) = (deleted, body.expect("it was delivered"));
+    let (job, delivered_body) = later_deliveries.last().expect("a later delivery");
+    (*job, *delivered_body) = (deleted, body.expect("it was delivered"));
     history
 }
 
-fn let_a_node_differ(mut history: Vec<Record>) -> Vec<Record> {
+fn corrupt_digest(mut history: Vec<Record>) -> Vec<Record> {
     let last = history.iter_mut().rev().find_map(|record| match record {
         Record::Sample { digest, .. } => digest.as_mut(),
         _ => None,
@@ -195,7 +202,7 @@ fn let_a_node_differ(mut history: Vec<Record>) -> Vec<Record> {
     history
 }
 
-fn change_a_byte(mut history: Vec<Record>) -> Vec<Record> {
+fn corrupt_body(mut history: Vec<Record>) -> Vec<Record> {
     let delivered = history.iter_mut().find_map(|record| match record {
         Record::Replied {
             reply: Reply::Reserved { body, .. },

@@ -12,19 +12,19 @@ use std::{
 ///
 /// It can't be reached, or the answer is not 200.
 pub fn get(address: SocketAddr, path: &str) -> io::Result<String> {
-    let answer = ask(address, "GET", path, "", Duration::from_secs(10))?;
-    if answer.status != 200 {
+    let response = http_request(address, "GET", path, "", Duration::from_secs(10))?;
+    if response.status != 200 {
         return Err(io::Error::other(format!(
             "{path}: {} {}",
-            answer.status, answer.body
+            response.status, response.body
         )));
     }
-    Ok(answer.body)
+    Ok(response.body)
 }
 
 /// What an admin port answered.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     /// HTTP's status code.
     pub status: u16,
     /// The head, with the status line.
@@ -39,14 +39,14 @@ pub struct Answer {
 /// # Errors
 ///
 /// It can't be reached, or its answer is no HTTP.
-pub fn ask(
+pub fn http_request(
     address: SocketAddr,
     method: &str,
     path: &str,
     body: &str,
-    patience: Duration,
-) -> io::Result<Answer> {
-    ask_as(address, method, path, &[], body, patience)
+    timeout: Duration,
+) -> io::Result<HttpResponse> {
+    http_request_with_headers(address, method, path, &[], body, timeout)
 }
 
 /// The same with more headers.
@@ -54,19 +54,19 @@ pub fn ask(
 /// # Errors
 ///
 /// As [`ask`].
-pub fn ask_as(
+pub fn http_request_with_headers(
     address: SocketAddr,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: &str,
-    patience: Duration,
-) -> io::Result<Answer> {
-    let mut stream = TcpStream::connect_timeout(&address, patience.min(Duration::from_secs(2)))?;
-    stream.set_read_timeout(Some(patience))?;
-    let here = address.to_string();
+    timeout: Duration,
+) -> io::Result<HttpResponse> {
+    let mut stream = TcpStream::connect_timeout(&address, timeout.min(Duration::from_secs(2)))?;
+    stream.set_read_timeout(Some(timeout))?;
+    let default_host = address.to_string();
     let (hosts, others): (Vec<_>, Vec<_>) = headers.iter().partition(|(name, _)| *name == "Host");
-    let host = hosts.first().map_or(&*here, |(_, host)| host);
+    let host = hosts.first().map_or(&*default_host, |(_, host)| host);
     let headers: String = others
         .iter()
         .map(|(name, value)| format!("{name}: {value}\r\n"))
@@ -77,19 +77,19 @@ pub fn ask_as(
         body.len(),
         headers
     )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
     let status = status.ok_or_else(|| io::Error::other(format!("{path}: {head:?} is no HTTP")))?;
     let is_chunked = head
         .to_ascii_lowercase()
         .contains("transfer-encoding: chunked");
-    Ok(Answer {
+    Ok(HttpResponse {
         status,
         head: head.to_owned(),
         body: if is_chunked {
-            unchunked(body)
+            decode_chunked(body)
         } else {
             body.to_owned()
         },
@@ -106,15 +106,15 @@ pub fn status(address: SocketAddr) -> io::Result<serde_json::Value> {
 }
 
 /// Joins the pieces of a chunked body: a length in hexadecimal, a line end, so many bytes, a line end.
-fn unchunked(mut body: &str) -> String {
-    let mut whole = String::new();
+fn decode_chunked(mut body: &str) -> String {
+    let mut decoded = String::new();
     while let Some((length, rest)) = body.split_once("\r\n") {
         let length = usize::from_str_radix(length, 16).unwrap_or(0);
         let Some(chunk) = rest.get(..length).filter(|_| length > 0) else {
             break;
         };
-        whole.push_str(chunk);
+        decoded.push_str(chunk);
         body = rest.get(length + 2..).unwrap_or_default();
     }
-    whole
+    decoded
 }

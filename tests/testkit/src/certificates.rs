@@ -25,11 +25,11 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 /// A CA of its own.
-pub struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub struct CertificateAuthority(CertifiedIssuer<'static, KeyPair>);
 
 /// For what a certificate is issued, and whether it is still good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum CertificateKind {
     /// A server's, or a node's.
     Server,
     /// A client's: no node may have it.
@@ -40,31 +40,31 @@ pub enum Kind {
 
 /// Certificate and key, as PEM.
 #[derive(Clone, Debug)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate.
     pub certificate: String,
     /// Its private key.
     pub key: String,
 }
 
-fn failed(error: rcgen::Error) -> io::Error {
+fn to_io_error(error: rcgen::Error) -> io::Error {
     io::Error::other(error)
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// A CA with that name.
     ///
     /// # Errors
     ///
     /// There are no random numbers.
     pub fn new(name: &str) -> io::Result<Self> {
-        let mut params = CertificateParams::new(Vec::new()).map_err(failed)?;
+        let mut params = CertificateParams::new(Vec::new()).map_err(to_io_error)?;
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = KeyPair::generate().map_err(to_io_error)?;
         CertifiedIssuer::self_signed(params, key)
             .map(Self)
-            .map_err(failed)
+            .map_err(to_io_error)
     }
 
     /// Its own certificate, as PEM.
@@ -77,20 +77,22 @@ impl Authority {
     /// # Errors
     ///
     /// One of them is neither.
-    pub fn issue(&self, names: &[&str], kind: Kind) -> io::Result<Issued> {
+    pub fn issue(&self, names: &[&str], kind: CertificateKind) -> io::Result<IssuedCertificate> {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let mut params = CertificateParams::new(names).map_err(failed)?;
+        let mut params = CertificateParams::new(names).map_err(to_io_error)?;
         params.extended_key_usages = match kind {
-            Kind::Client => vec![Usage::ClientAuth],
-            Kind::Server | Kind::Expired => vec![Usage::ServerAuth, Usage::ClientAuth],
+            CertificateKind::Client => vec![Usage::ClientAuth],
+            CertificateKind::Server | CertificateKind::Expired => {
+                vec![Usage::ServerAuth, Usage::ClientAuth]
+            }
         };
-        if kind == Kind::Expired {
+        if kind == CertificateKind::Expired {
             params.not_before = date_time_ymd(2001, 1, 1);
             params.not_after = date_time_ymd(2002, 1, 1);
         }
-        let key = KeyPair::generate().map_err(failed)?;
-        let certificate = params.signed_by(&key, &self.0).map_err(failed)?;
-        Ok(Issued {
+        let key = KeyPair::generate().map_err(to_io_error)?;
+        let certificate = params.signed_by(&key, &self.0).map_err(to_io_error)?;
+        Ok(IssuedCertificate {
             certificate: certificate.pem(),
             key: key.serialize_pem(),
         })
@@ -101,12 +103,17 @@ impl Authority {
     /// # Errors
     ///
     /// As [`Self::issue`], or it can't be written.
-    pub fn fill(&self, folder: &Path, names: &[&str], kind: Kind) -> io::Result<()> {
+    pub fn write_tls_dir(
+        &self,
+        dir: &Path,
+        names: &[&str],
+        kind: CertificateKind,
+    ) -> io::Result<()> {
         let issued = self.issue(names, kind)?;
-        fs::create_dir_all(folder)?;
-        fs::write(folder.join("tls.crt"), issued.certificate)?;
-        fs::write(folder.join("tls.key"), issued.key)?;
-        fs::write(folder.join("ca.crt"), self.pem())
+        fs::create_dir_all(dir)?;
+        fs::write(dir.join("tls.crt"), issued.certificate)?;
+        fs::write(dir.join("tls.key"), issued.key)?;
+        fs::write(dir.join("ca.crt"), self.pem())
     }
 }
 
@@ -117,27 +124,27 @@ impl Authority {
 ///
 /// A certificate that is none, or no free port.
 #[expect(deprecated, reason = "whatever ciphers there are will do for a test")]
-pub fn plain_port_to(
+pub fn start_tls_proxy(
     server: SocketAddr,
-    ca: &Authority,
-    own: Option<&Issued>,
+    ca: &CertificateAuthority,
+    client_certificate: Option<&IssuedCertificate>,
 ) -> io::Result<SocketAddr> {
-    let other = |error: &dyn std::fmt::Display| io::Error::other(error.to_string());
+    let to_error = |error: &dyn std::fmt::Display| io::Error::other(error.to_string());
     let mut roots = RootCertStore::empty();
     roots
         .add(ca.0.der().clone())
-        .map_err(|error| other(&error))?;
+        .map_err(|error| to_error(&error))?;
     let config = ClientConfig::builder().with_root_certificates(roots);
-    let config = match own {
+    let config = match client_certificate {
         None => config.with_no_client_auth(),
-        Some(Issued { certificate, key }) => {
+        Some(IssuedCertificate { certificate, key }) => {
             let chain = CertificateDer::from_pem_slice(certificate.as_bytes())
-                .map_err(|error| other(&error))?;
+                .map_err(|error| to_error(&error))?;
             let key =
-                PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| other(&error))?;
+                PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| to_error(&error))?;
             config
                 .with_client_auth_cert(vec![chain], key)
-                .map_err(|error| other(&error))?
+                .map_err(|error| to_error(&error))?
         }
     };
     let (connector, name) = (
@@ -155,8 +162,8 @@ pub fn plain_port_to(
                     let stream = TcpStream::connect(server).await?;
                     stream.set_nodelay(true)?;
                     plain.set_nodelay(true)?;
-                    let mut secured = connector.connect(name, stream).await?;
-                    copy_bidirectional(&mut plain, &mut secured).await
+                    let mut tls_stream = connector.connect(name, stream).await?;
+                    copy_bidirectional(&mut plain, &mut tls_stream).await
                 });
             }
         });

@@ -10,4 +10,4 @@ pub mod network;
 pub mod process;
 pub mod recording;
 mod reservation;
-pub mod talk;
+pub mod script;

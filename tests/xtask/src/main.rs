@@ -20,7 +20,7 @@ const USAGE: &str = "usage: cargo xtask <command>
 
 fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
-    let done = match args.next().as_deref() {
+    let result = match args.next().as_deref() {
         Some("tidy") => tidy::run(&root()),
         Some("test") => suite::run(&root(), &args.collect::<Vec<_>>()),
         Some("seeded-bugs") => seeded::run(&root(), &args.collect::<Vec<_>>()),
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
             return ExitCode::from(64);
         }
     };
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -42,9 +42,11 @@ fn main() -> ExitCode {
 /// The checkout that contains the current directory. It is not fixed at build time, because checkouts that share a target
 /// directory share this binary.
 fn root() -> PathBuf {
-    let here = std::env::current_dir().unwrap_or_default();
-    let root = here.ancestors().find(|it| it.join("tests/xtask").is_dir());
-    root.unwrap_or(&here).to_path_buf()
+    let current_dir = std::env::current_dir().unwrap_or_default();
+    let root = current_dir
+        .ancestors()
+        .find(|dir| dir.join("tests/xtask").is_dir());
+    root.unwrap_or(&current_dir).to_path_buf()
 }
 
 fn cargo(root: &Path) -> Command {

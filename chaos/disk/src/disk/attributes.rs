@@ -2,11 +2,11 @@ use std::time::SystemTime;
 
 use fuser::{Errno, FileAttr, INodeNo};
 
-use super::{Disk, What};
+use super::{Disk, InodeData};
 
 /// Changes of what `stat` tells.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Attributes {
+pub struct AttributeChanges {
     /// Permissions.
     pub mode: Option<u32>,
     /// User.
@@ -21,25 +21,25 @@ impl Disk {
     /// # Errors
     ///
     /// `ENOENT`.
-    pub fn stat(&self, number: u64) -> Result<FileAttr, Errno> {
-        let node = self.node(number)?;
-        let size = match &node.what {
-            What::Folder(_) => 4096,
-            What::File(content) => content.size(),
+    pub fn stat(&self, ino: u64) -> Result<FileAttr, Errno> {
+        let inode = self.inode(ino)?;
+        let size = match &inode.data {
+            InodeData::Dir(_) => 4096,
+            InodeData::File(content) => content.size(),
         };
         Ok(FileAttr {
-            ino: INodeNo(number),
+            ino: INodeNo(ino),
             size,
             blocks: size.div_ceil(512),
-            atime: node.changed,
-            mtime: node.changed,
-            ctime: node.changed,
-            crtime: node.changed,
-            kind: Self::kind(node),
-            perm: node.mode,
-            nlink: node.links,
-            uid: node.owner.0,
-            gid: node.owner.1,
+            atime: inode.modified_at,
+            mtime: inode.modified_at,
+            ctime: inode.modified_at,
+            crtime: inode.modified_at,
+            kind: Self::file_type(inode),
+            perm: inode.mode,
+            nlink: inode.links,
+            uid: inode.owner.0,
+            gid: inode.owner.1,
             rdev: 0,
             blksize: 4096,
             flags: 0,
@@ -51,14 +51,14 @@ impl Disk {
     /// # Errors
     ///
     /// `ENOENT`.
-    pub fn set(&mut self, number: u64, to: Attributes) -> Result<(), Errno> {
-        let node = self.node_mut(number)?;
-        if let Some(mode) = to.mode {
-            node.mode = (mode & 0o7777) as u16;
+    pub fn set_attributes(&mut self, ino: u64, changes: AttributeChanges) -> Result<(), Errno> {
+        let inode = self.inode_mut(ino)?;
+        if let Some(mode) = changes.mode {
+            inode.mode = (mode & 0o7777) as u16;
         }
-        node.owner.0 = to.user.unwrap_or(node.owner.0);
-        node.owner.1 = to.group.unwrap_or(node.owner.1);
-        node.changed = SystemTime::now();
+        inode.owner.0 = changes.user.unwrap_or(inode.owner.0);
+        inode.owner.1 = changes.group.unwrap_or(inode.owner.1);
+        inode.modified_at = SystemTime::now();
         Ok(())
     }
 }

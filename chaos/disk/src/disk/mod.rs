@@ -2,10 +2,10 @@
 
 mod attributes;
 mod content;
-mod names;
+mod entries;
 mod power;
 #[cfg(test)]
-mod stories;
+mod tests;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,10 +19,10 @@ use std::{
 
 use fuser::{Errno, FileType};
 
-pub use attributes::Attributes;
-use content::Content;
-use names::{NameChange, Names};
-pub use power::{Keep, KeepNames, Lost};
+pub use attributes::AttributeChanges;
+use content::FileContent;
+use entries::{DirEntries, EntryChange};
+pub use power::{KeepData, KeepEntries, PowerCutLoss};
 
 /// The folder that everything lies in.
 pub const ROOT: u64 = 1;
@@ -32,7 +32,7 @@ const UNSYNCED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// When the name of a file, rather than its bytes, is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NameRule {
+pub enum EntrySyncMode {
     /// POSIX to the letter: what was done in a folder is durable when that folder was synced.
     Strict,
     /// As a journal does it (ext4): any sync makes all that was done to names before it durable.
@@ -42,38 +42,38 @@ pub enum NameRule {
 /// The disk. All numbers of files are as FUSE has them; none is used twice.
 pub struct Disk {
     /// Where the objects lie: one file per number, its durable bytes.
-    folder: PathBuf,
-    files: BTreeMap<u64, Node>,
-    next: u64,
+    backing_dir: PathBuf,
+    inodes: BTreeMap<u64, Inode>,
+    next_inode: u64,
     /// Changes of names that are not durable, oldest first.
-    pending: Vec<NameChange>,
+    unsynced_entries: Vec<EntryChange>,
     /// The number of the newest change; a rename is one change.
-    order: u64,
-    rule: NameRule,
+    last_entry_seq: u64,
+    entry_sync_mode: EntrySyncMode,
     /// Open handles, and whose. One of before a power cut is not in here.
-    open: HashMap<u64, u64>,
+    open_handles: HashMap<u64, u64>,
     next_handle: u64,
     /// Bytes that the disk holds, if it is to be smaller than the one beneath.
-    room: Option<u64>,
+    capacity: Option<u64>,
 }
 
 /// A file or a folder.
-struct Node {
-    what: What,
+struct Inode {
+    data: InodeData,
     mode: u16,
     owner: (u32, u32),
-    changed: SystemTime,
+    modified_at: SystemTime,
     /// Where it was last linked to, for people and for rules.
-    place: (u64, OsString),
+    location: (u64, OsString),
     /// Names that everybody sees.
     links: u32,
     /// Names that everybody sees, durable names, changes of names that are to come, and handles. At 0 it is gone.
-    wanted: u64,
+    ref_count: u64,
 }
 
-enum What {
-    Folder(Names),
-    File(Content),
+enum InodeData {
+    Dir(DirEntries),
+    File(FileContent),
 }
 
 impl Disk {
@@ -82,115 +82,115 @@ impl Disk {
     /// # Errors
     ///
     /// The folder cannot be made.
-    pub fn new(folder: &Path, rule: NameRule) -> io::Result<Self> {
-        std::fs::create_dir_all(folder)?;
-        let root = Node {
-            what: What::Folder(Names::default()),
+    pub fn new(backing_dir: &Path, entry_sync_mode: EntrySyncMode) -> io::Result<Self> {
+        std::fs::create_dir_all(backing_dir)?;
+        let root = Inode {
+            data: InodeData::Dir(DirEntries::default()),
             mode: 0o755,
             owner: (
                 rustix::process::getuid().as_raw(),
                 rustix::process::getgid().as_raw(),
             ),
-            changed: SystemTime::now(),
-            place: (ROOT, OsString::new()),
+            modified_at: SystemTime::now(),
+            location: (ROOT, OsString::new()),
             links: 1,
-            wanted: 1,
+            ref_count: 1,
         };
         Ok(Self {
-            folder: folder.to_owned(),
-            files: BTreeMap::from([(ROOT, root)]),
-            next: ROOT + 1,
-            pending: Vec::new(),
-            order: 0,
-            rule,
-            open: HashMap::new(),
+            backing_dir: backing_dir.to_owned(),
+            inodes: BTreeMap::from([(ROOT, root)]),
+            next_inode: ROOT + 1,
+            unsynced_entries: Vec::new(),
+            last_entry_seq: 0,
+            entry_sync_mode,
+            open_handles: HashMap::new(),
             next_handle: 1,
-            room: None,
+            capacity: None,
         })
     }
 
     /// Where the objects lie.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn backing_dir(&self) -> &Path {
+        &self.backing_dir
     }
 
     /// From now on names are durable by this rule.
-    pub fn set_rule(&mut self, rule: NameRule) {
-        self.rule = rule;
+    pub fn set_entry_sync_mode(&mut self, mode: EntrySyncMode) {
+        self.entry_sync_mode = mode;
     }
 
     /// From now on the disk holds so many bytes, or as many as the one beneath.
-    pub fn set_room(&mut self, room: Option<u64>) {
-        self.room = room;
+    pub fn set_capacity(&mut self, capacity: Option<u64>) {
+        self.capacity = capacity;
     }
 
     /// Size and free bytes, if the size was set.
-    pub fn room(&self) -> Option<(u64, u64)> {
-        let room = self.room?;
-        Some((room, room.saturating_sub(self.used())))
+    pub fn capacity_and_free(&self) -> Option<(u64, u64)> {
+        let capacity = self.capacity?;
+        Some((capacity, capacity.saturating_sub(self.used())))
     }
 
     /// Bytes in all files, each rounded up to a block.
     pub fn used(&self) -> u64 {
-        let sizes = self.files.values().map(|node| match &node.what {
-            What::Folder(_) => 4096,
-            What::File(content) => content.size().next_multiple_of(4096),
+        let sizes = self.inodes.values().map(|inode| match &inode.data {
+            InodeData::Dir(_) => 4096,
+            InodeData::File(content) => content.size().next_multiple_of(4096),
         });
         sizes.sum()
     }
 
     /// Bytes written and changes of names that a power cut would take.
     pub fn unsynced(&self) -> (u64, u64) {
-        let bytes = self.files.values().map(|node| match &node.what {
-            What::Folder(_) => 0,
-            What::File(content) => content.unsynced(),
+        let bytes = self.inodes.values().map(|inode| match &inode.data {
+            InodeData::Dir(_) => 0,
+            InodeData::File(content) => content.unsynced_bytes(),
         });
-        (bytes.sum(), self.pending.len() as u64)
+        (bytes.sum(), self.unsynced_entries.len() as u64)
     }
 
-    fn node(&self, number: u64) -> Result<&Node, Errno> {
-        self.files.get(&number).ok_or(Errno::ENOENT)
+    fn inode(&self, ino: u64) -> Result<&Inode, Errno> {
+        self.inodes.get(&ino).ok_or(Errno::ENOENT)
     }
 
-    fn node_mut(&mut self, number: u64) -> Result<&mut Node, Errno> {
-        self.files.get_mut(&number).ok_or(Errno::ENOENT)
+    fn inode_mut(&mut self, ino: u64) -> Result<&mut Inode, Errno> {
+        self.inodes.get_mut(&ino).ok_or(Errno::ENOENT)
     }
 
-    fn content(&self, number: u64) -> Result<&Content, Errno> {
-        match &self.node(number)?.what {
-            What::File(content) => Ok(content),
-            What::Folder(_) => Err(Errno::EISDIR),
+    fn content(&self, ino: u64) -> Result<&FileContent, Errno> {
+        match &self.inode(ino)?.data {
+            InodeData::File(content) => Ok(content),
+            InodeData::Dir(_) => Err(Errno::EISDIR),
         }
     }
 
-    fn content_mut(&mut self, number: u64) -> Result<&mut Content, Errno> {
-        match &mut self.node_mut(number)?.what {
-            What::File(content) => Ok(content),
-            What::Folder(_) => Err(Errno::EISDIR),
+    fn content_mut(&mut self, ino: u64) -> Result<&mut FileContent, Errno> {
+        match &mut self.inode_mut(ino)?.data {
+            InodeData::File(content) => Ok(content),
+            InodeData::Dir(_) => Err(Errno::EISDIR),
         }
     }
 
     /// The path of a file, from the root and without a first `/`, as it was last linked.
-    pub fn path(&self, number: u64) -> String {
+    pub fn path(&self, ino: u64) -> String {
         let mut parts = Vec::new();
-        let mut at = number;
-        while at != ROOT {
-            let Some(node) = self.files.get(&at) else {
+        let mut current = ino;
+        while current != ROOT {
+            let Some(inode) = self.inodes.get(&current) else {
                 break;
             };
-            parts.push(node.place.1.to_string_lossy().into_owned());
-            at = node.place.0;
+            parts.push(inode.location.1.to_string_lossy().into_owned());
+            current = inode.location.0;
         }
         parts.reverse();
         parts.join("/")
     }
 
     /// The path that `name` in `folder` has or would have.
-    pub fn path_in(&self, folder: u64, name: &OsStr) -> String {
+    pub fn entry_path(&self, dir: u64, name: &OsStr) -> String {
         let name = name.to_string_lossy();
-        match self.path(folder).as_str() {
+        match self.path(dir).as_str() {
             "" => name.into_owned(),
-            above => format!("{above}/{name}"),
+            parent_path => format!("{parent_path}/{name}"),
         }
     }
 
@@ -199,12 +199,12 @@ impl Disk {
     /// # Errors
     ///
     /// `ENOENT`.
-    pub fn find(&self, path: &str) -> Result<u64, Errno> {
-        let mut at = ROOT;
+    pub fn resolve(&self, path: &str) -> Result<u64, Errno> {
+        let mut current = ROOT;
         for part in path.split('/').filter(|part| !part.is_empty()) {
-            at = self.lookup(at, OsStr::new(part))?;
+            current = self.lookup(current, OsStr::new(part))?;
         }
-        Ok(at)
+        Ok(current)
     }
 
     /// Opens a file or folder; the handle is good until [`Self::close`] or a power cut.
@@ -212,18 +212,18 @@ impl Disk {
     /// # Errors
     ///
     /// `ENOENT`.
-    pub fn open(&mut self, number: u64) -> Result<u64, Errno> {
-        self.node_mut(number)?.wanted += 1;
+    pub fn open(&mut self, ino: u64) -> Result<u64, Errno> {
+        self.inode_mut(ino)?.ref_count += 1;
         let handle = self.next_handle;
         self.next_handle += 1;
-        self.open.insert(handle, number);
+        self.open_handles.insert(handle, ino);
         Ok(handle)
     }
 
     /// Closes a handle; one of before a power cut is ignored.
     pub fn close(&mut self, handle: u64) {
-        if let Some(number) = self.open.remove(&handle) {
-            self.unwant(number);
+        if let Some(ino) = self.open_handles.remove(&handle) {
+            self.drop_ref(ino);
         }
     }
 
@@ -233,7 +233,7 @@ impl Disk {
     ///
     /// `EIO`: it has not.
     pub fn check_handle(&self, handle: u64) -> Result<(), Errno> {
-        match self.open.contains_key(&handle) {
+        match self.open_handles.contains_key(&handle) {
             true => Ok(()),
             false => Err(Errno::EIO),
         }
@@ -244,8 +244,8 @@ impl Disk {
     /// # Errors
     ///
     /// `ENOENT`, `EISDIR`, or what the disk beneath says.
-    pub fn read(&self, number: u64, offset: u64, len: usize) -> Result<Vec<u8>, Errno> {
-        Ok(self.content(number)?.read(offset, len)?)
+    pub fn read(&self, ino: u64, offset: u64, len: usize) -> Result<Vec<u8>, Errno> {
+        Ok(self.content(ino)?.read(offset, len)?)
     }
 
     /// Writes; lost in a power cut unless it is synced.
@@ -253,19 +253,23 @@ impl Disk {
     /// # Errors
     ///
     /// `ENOSPC`, `ENOENT`, `EISDIR`, or what the disk beneath says.
-    pub fn write(&mut self, number: u64, offset: u64, data: &[u8]) -> Result<(), Errno> {
+    pub fn write(&mut self, ino: u64, offset: u64, data: &[u8]) -> Result<(), Errno> {
         let end = offset
             .checked_add(data.len() as u64)
             .ok_or(Errno::EFBIG)?
             .next_multiple_of(4096);
-        let grows = end.saturating_sub(self.content(number)?.size().next_multiple_of(4096));
-        if grows > 0 && self.room().is_some_and(|(_, free)| grows > free) {
+        let growth = end.saturating_sub(self.content(ino)?.size().next_multiple_of(4096));
+        if growth > 0
+            && self
+                .capacity_and_free()
+                .is_some_and(|(_, free)| growth > free)
+        {
             return Err(Errno::ENOSPC);
         }
-        self.node_mut(number)?.changed = SystemTime::now();
-        let content = self.content_mut(number)?;
+        self.inode_mut(ino)?.modified_at = SystemTime::now();
+        let content = self.content_mut(ino)?;
         content.write(offset, data)?;
-        if content.unsynced() > UNSYNCED_BYTES_MAX {
+        if content.unsynced_bytes() > UNSYNCED_BYTES_MAX {
             content.sync()?;
         }
         Ok(())
@@ -276,9 +280,9 @@ impl Disk {
     /// # Errors
     ///
     /// `ENOENT`, `EISDIR`.
-    pub fn resize(&mut self, number: u64, size: u64) -> Result<(), Errno> {
-        self.node_mut(number)?.changed = SystemTime::now();
-        self.content_mut(number)?.resize(size);
+    pub fn resize(&mut self, ino: u64, size: u64) -> Result<(), Errno> {
+        self.inode_mut(ino)?.modified_at = SystemTime::now();
+        self.content_mut(ino)?.resize(size);
         Ok(())
     }
 
@@ -288,24 +292,24 @@ impl Disk {
     /// # Errors
     ///
     /// `ENOENT`, or what the disk beneath says.
-    pub fn sync(&mut self, number: u64) -> Result<Option<Arc<File>>, Errno> {
-        let object = match &mut self.node_mut(number)?.what {
-            What::Folder(_) => {
-                self.sync_names(match self.rule {
-                    NameRule::Strict => Some(number),
-                    NameRule::Journal => None,
+    pub fn sync(&mut self, ino: u64) -> Result<Option<Arc<File>>, Errno> {
+        let backing_file = match &mut self.inode_mut(ino)?.data {
+            InodeData::Dir(_) => {
+                self.sync_entries(match self.entry_sync_mode {
+                    EntrySyncMode::Strict => Some(ino),
+                    EntrySyncMode::Journal => None,
                 });
                 return Ok(None);
             }
-            What::File(content) => {
+            InodeData::File(content) => {
                 content.sync()?;
-                content.object()
+                content.backing_file()
             }
         };
-        if self.rule == NameRule::Journal {
-            self.sync_names(None);
+        if self.entry_sync_mode == EntrySyncMode::Journal {
+            self.sync_entries(None);
         }
-        Ok(Some(object))
+        Ok(Some(backing_file))
     }
 
     /// Makes everything durable.
@@ -314,12 +318,12 @@ impl Disk {
     ///
     /// What the disk beneath says.
     pub fn sync_all(&mut self) -> Result<(), Errno> {
-        for node in self.files.values_mut() {
-            if let What::File(content) = &mut node.what {
+        for inode in self.inodes.values_mut() {
+            if let InodeData::File(content) = &mut inode.data {
                 content.sync()?;
             }
         }
-        self.sync_names(None);
+        self.sync_entries(None);
         Ok(())
     }
 
@@ -328,24 +332,24 @@ impl Disk {
     /// # Errors
     ///
     /// `ENOENT`, `EISDIR`, or what the disk beneath says.
-    pub fn flip(&mut self, number: u64, offset: u64, bit: u8) -> Result<bool, Errno> {
-        Ok(self.content_mut(number)?.flip(offset, bit)?)
+    pub fn flip_bit(&mut self, ino: u64, offset: u64, bit: u8) -> Result<bool, Errno> {
+        Ok(self.content_mut(ino)?.flip_bit(offset, bit)?)
     }
 
     /// One reason less to keep a file.
-    fn unwant(&mut self, number: u64) {
-        let Some(node) = self.files.get_mut(&number) else {
+    fn drop_ref(&mut self, ino: u64) {
+        let Some(inode) = self.inodes.get_mut(&ino) else {
             return;
         };
-        node.wanted = node.wanted.saturating_sub(1);
-        if node.wanted > 0 {
+        inode.ref_count = inode.ref_count.saturating_sub(1);
+        if inode.ref_count > 0 {
             return;
         }
-        match self.files.remove(&number).map(|node| node.what) {
-            Some(What::File(content)) => content.remove(),
-            Some(What::Folder(names)) => {
-                for number in names.all() {
-                    self.unwant(number);
+        match self.inodes.remove(&ino).map(|inode| inode.data) {
+            Some(InodeData::File(content)) => content.remove(),
+            Some(InodeData::Dir(entries)) => {
+                for ino in entries.inodes() {
+                    self.drop_ref(ino);
                 }
             }
             None => {}
@@ -353,10 +357,10 @@ impl Disk {
     }
 
     /// What kind of thing it is.
-    fn kind(node: &Node) -> FileType {
-        match node.what {
-            What::Folder(_) => FileType::Directory,
-            What::File(_) => FileType::RegularFile,
+    fn file_type(inode: &Inode) -> FileType {
+        match inode.data {
+            InodeData::Dir(_) => FileType::Directory,
+            InodeData::File(_) => FileType::RegularFile,
         }
     }
 }

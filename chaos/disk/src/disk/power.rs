@@ -2,11 +2,11 @@ use fuser::Errno;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 
-use super::{Disk, What};
+use super::{Disk, InodeData};
 
 /// What of a file's unsynced bytes happens to be on the platters when the power goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
+pub enum KeepData {
     /// Nothing.
     Nothing,
     /// What was written first, the last of it torn at any byte.
@@ -17,7 +17,7 @@ pub enum Keep {
 
 /// What of the unsynced changes of names happens to be on the platters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeepNames {
+pub enum KeepEntries {
     /// Nothing.
     Nothing,
     /// What was done first, in the whole file system.
@@ -26,7 +26,7 @@ pub enum KeepNames {
 
 /// What a power cut took.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Lost {
+pub struct PowerCutLoss {
     /// Files with unsynced bytes.
     pub files: u64,
     /// Unsynced bytes that are gone.
@@ -46,41 +46,48 @@ impl Disk {
     /// # Errors
     ///
     /// What the disk beneath says.
-    pub fn cut(&mut self, keep: Keep, names: KeepNames, seed: u64) -> Result<Lost, Errno> {
-        let mut chance = StdRng::seed_from_u64(seed);
-        let mut lost = Lost::default();
+    pub fn power_cut(
+        &mut self,
+        keep_data: KeepData,
+        keep_entries: KeepEntries,
+        seed: u64,
+    ) -> Result<PowerCutLoss, Errno> {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut loss = PowerCutLoss::default();
 
-        let first = self.pending.first().map_or(0, |change| change.order);
-        let last = match names {
-            KeepNames::Nothing => 0,
+        let first_seq = self.unsynced_entries.first().map_or(0, |change| change.seq);
+        let last_kept_seq = match keep_entries {
+            KeepEntries::Nothing => 0,
             // None of them, some, or all.
-            KeepNames::Prefix => chance.random_range(first.saturating_sub(1)..=self.order),
+            KeepEntries::Prefix => {
+                random.random_range(first_seq.saturating_sub(1)..=self.last_entry_seq)
+            }
         };
-        for change in std::mem::take(&mut self.pending) {
-            if change.order <= last {
-                lost.names_kept += 1;
-                self.settle(change);
+        for change in std::mem::take(&mut self.unsynced_entries) {
+            if change.seq <= last_kept_seq {
+                loss.names_kept += 1;
+                self.persist_entry_change(change);
             } else {
-                lost.names += 1;
-                if let Some(number) = change.to {
-                    self.unwant(number);
+                loss.names += 1;
+                if let Some(ino) = change.target {
+                    self.drop_ref(ino);
                 }
             }
         }
-        for node in self.files.values_mut() {
-            if let What::File(content) = &mut node.what
+        for inode in self.inodes.values_mut() {
+            if let InodeData::File(content) = &mut inode.data
                 && content.is_dirty()
             {
-                let taken = content.cut(keep, &mut chance)?;
-                lost.files += 1;
-                lost.bytes += taken.bytes;
-                lost.bytes_kept += taken.kept;
+                let file_loss = content.power_cut(keep_data, &mut random)?;
+                loss.files += 1;
+                loss.bytes += file_loss.bytes_lost;
+                loss.bytes_kept += file_loss.bytes_kept;
             }
         }
-        self.see_what_is_durable();
-        for (_, number) in std::mem::take(&mut self.open) {
-            self.unwant(number);
+        self.revert_to_synced_entries();
+        for (_, ino) in std::mem::take(&mut self.open_handles) {
+            self.drop_ref(ino);
         }
-        Ok(lost)
+        Ok(loss)
     }
 }

@@ -97,12 +97,12 @@ fn format_groups(groups: &Value) -> String {
     let mut text = String::new();
     let all = groups["groups"].as_array();
     for group in all.into_iter().flatten() {
-        let here = match group["group"] == groups["group"] {
+        let marker = match group["group"] == groups["group"] {
             true => "  (this node's group)",
             false => "",
         };
         let addresses = list(&group["addresses"]).join(", ");
-        text += &format!("group {}  {addresses}{here}\n", group["group"]);
+        text += &format!("group {}  {addresses}{marker}\n", group["group"]);
     }
     let rules = groups["rules"].as_array();
     for rule in rules.into_iter().flatten() {

@@ -24,7 +24,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Node {
+struct NumberedNode {
     name: String,
     address: String,
     voter: bool,
@@ -40,8 +40,8 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
     let mut deadline = Instant::now() + STEP_TIMEOUT;
     let mut previous = Step::Done;
     loop {
-        let nodes = numbered(&members_with_quorum(&cluster)?)?;
-        let step = next(&nodes, to);
+        let nodes = members_by_ordinal(&members_with_quorum(&cluster)?)?;
+        let step = next_step(&nodes, to);
         if step != previous {
             deadline = Instant::now() + STEP_TIMEOUT;
             last_error.clear();
@@ -124,7 +124,10 @@ fn missing_for_quorum(members: &Value) -> Option<String> {
     let (present, absent): (Vec<_>, Vec<_>) = members
         .filter(|member| member["voter"] == true)
         .partition(|member| member["present"] == true);
-    let mut names: Vec<&str> = absent.iter().filter_map(|it| it["name"].as_str()).collect();
+    let mut names: Vec<&str> = absent
+        .iter()
+        .filter_map(|voter| voter["name"].as_str())
+        .collect();
     names.sort_unstable();
     (!absent.is_empty() && present.len() <= absent.len()).then(|| names.join(", "))
 }
@@ -168,22 +171,22 @@ impl std::fmt::Display for Step {
 
 /// Keeps the lowest numbers and removes the highest first. No node is removed while a remaining one is unreachable,
 /// because that would use up the fault tolerance.
-fn next(nodes: &BTreeMap<u64, Node>, to: usize) -> Step {
-    let mut staying = nodes.values().take(to);
-    if let Some(node) = staying.find(|node| !(node.voter && node.present)) {
+fn next_step(nodes: &BTreeMap<u64, NumberedNode>, voter_count: usize) -> Step {
+    let mut remaining = nodes.values().take(voter_count);
+    if let Some(node) = remaining.find(|node| !(node.voter && node.present)) {
         return Step::Wait(node.name.clone());
     }
-    if let Some(last) = nodes.values().skip(to).next_back() {
+    if let Some(last) = nodes.values().skip(voter_count).next_back() {
         return Step::Remove(last.name.clone());
     }
-    if nodes.len() == to {
+    if nodes.len() == voter_count {
         return Step::Done;
     }
     let lowest = nodes.keys().next().copied().unwrap_or_default();
     let missing = (lowest..).find(|number| !nodes.contains_key(number));
     match (missing, nodes.iter().next()) {
-        (Some(number), Some((known, node))) => {
-            let name = renumbered(&node.name, *known, number);
+        (Some(number), Some((lowest_number, node))) => {
+            let name = renumbered(&node.name, *lowest_number, number);
             // If the address cannot be derived from the name, the node must join by itself.
             match node.address.contains(&node.name) {
                 true => Step::Invite(name.clone(), node.address.replace(&node.name, &name)),
@@ -213,13 +216,13 @@ pub(super) fn ordinal(name: &str) -> Result<u64, Failure> {
 }
 
 /// Indexes the members by the numeric suffix of their names.
-fn numbered(members: &Value) -> Result<BTreeMap<u64, Node>, Failure> {
+fn members_by_ordinal(members: &Value) -> Result<BTreeMap<u64, NumberedNode>, Failure> {
     let mut nodes = BTreeMap::new();
     for member in members["members"].as_array().into_iter().flatten() {
         let text = |key: &str| member[key].as_str().unwrap_or_default().to_owned();
         let name = text("name");
         let number = ordinal(&name)?;
-        let node = Node {
+        let node = NumberedNode {
             name,
             address: text("address"),
             voter: member["voter"] == true,
@@ -231,7 +234,7 @@ fn numbered(members: &Value) -> Result<BTreeMap<u64, Node>, Failure> {
             let present = false;
             nodes.insert(
                 number,
-                Node {
+                NumberedNode {
                     present,
                     ..duplicate
                 },
@@ -245,8 +248,8 @@ fn numbered(members: &Value) -> Result<BTreeMap<u64, Node>, Failure> {
 mod tests {
     use super::*;
 
-    fn cluster(numbers: &[u64]) -> BTreeMap<u64, Node> {
-        let node = |number: &u64| Node {
+    fn cluster(numbers: &[u64]) -> BTreeMap<u64, NumberedNode> {
+        let node = |number: &u64| NumberedNode {
             name: format!("q-{number}"),
             address: format!("q-{number}.peers:11301"),
             voter: true,
@@ -258,30 +261,30 @@ mod tests {
     #[test]
     fn removes_the_highest_number_only_if_all_remaining_nodes_are_present() {
         let mut five = cluster(&[0, 1, 2, 3, 4]);
-        assert_eq!(next(&five, 3), Step::Remove("q-4".into()));
-        assert_eq!(next(&five, 5), Step::Done);
+        assert_eq!(next_step(&five, 3), Step::Remove("q-4".into()));
+        assert_eq!(next_step(&five, 5), Step::Done);
         five.get_mut(&4).expect("a node").present = false;
         assert_eq!(
-            next(&five, 3),
+            next_step(&five, 3),
             Step::Remove("q-4".into()),
             "an unreachable node is removed too"
         );
         five.get_mut(&1).expect("a node").present = false;
-        assert_eq!(next(&five, 3), Step::Wait("q-1".into()));
+        assert_eq!(next_step(&five, 3), Step::Wait("q-1".into()));
     }
 
     #[test]
     fn derives_the_address_of_a_missing_node_from_its_number() {
         let three = cluster(&[0, 1, 2]);
         let invited = Step::Invite("q-3".into(), "q-3.peers:11301".into());
-        assert_eq!(next(&three, 5), invited);
-        assert_eq!(next(&three, 3), Step::Done);
+        assert_eq!(next_step(&three, 5), invited);
+        assert_eq!(next_step(&three, 3), Step::Done);
 
         let mut by_address = three;
         for node in by_address.values_mut() {
             node.address = "10.0.0.1:11301".into();
         }
-        assert_eq!(next(&by_address, 5), Step::Wait("q-3".into()));
+        assert_eq!(next_step(&by_address, 5), Step::Wait("q-3".into()));
     }
 
     #[test]
@@ -289,17 +292,17 @@ mod tests {
         for numbers in [[0, 1, 2, 3, 4], [1, 2, 3, 4, 5], [3, 7, 12, 101, 102]] {
             for to in [1, 3, 5] {
                 let mut nodes = cluster(&numbers);
-                while let Step::Remove(name) = next(&nodes, to) {
+                while let Step::Remove(name) = next_step(&nodes, to) {
                     nodes.retain(|_, node| node.name != name);
                 }
-                assert_eq!(next(&nodes, to), Step::Done);
+                assert_eq!(next_step(&nodes, to), Step::Done);
                 assert!(nodes.keys().eq(&numbers[..to]), "{to} of {numbers:?}");
             }
         }
         let invited = Step::Invite("q-4".into(), "q-4.peers:11301".into());
-        assert_eq!(next(&cluster(&[1, 2, 3]), 5), invited);
+        assert_eq!(next_step(&cluster(&[1, 2, 3]), 5), invited);
         let between = Step::Invite("q-1".into(), "q-1.peers:11301".into());
-        assert_eq!(next(&cluster(&[0, 2]), 3), between);
+        assert_eq!(next_step(&cluster(&[0, 2]), 3), between);
     }
 
     #[test]
@@ -328,7 +331,9 @@ mod tests {
     #[test]
     fn names_without_a_number_are_refused() {
         let members = json!({ "members": [{ "name": "berlin" }] });
-        let reason = numbered(&members).expect_err("an unnumbered name").message;
+        let reason = members_by_ordinal(&members)
+            .expect_err("an unnumbered name")
+            .message;
         assert!(
             reason.contains("\"berlin\" does not end in a number"),
             "{reason}"

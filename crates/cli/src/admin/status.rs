@@ -8,14 +8,14 @@ use crate::{
     client::AdminResponse,
     exit::Failure,
     output::{
-        json::{plain, plain_text, write_field},
+        json::{format_nested, format_scalar, write_field},
         print,
-        table::aligned,
+        table::align_columns,
     },
 };
 
 /// Status fields in the order that is most useful for troubleshooting. docs/troubleshooting.md explains each.
-const STATUS: [&[&str]; 4] = [
+const STATUS_SECTIONS: [&[&str]; 4] = [
     &[
         "name",
         "node",
@@ -70,35 +70,35 @@ const STATUS: [&[&str]; 4] = [
 ];
 
 /// Formats a node's status: readiness, fields, then members.
-pub fn status(status: &Value) -> String {
+pub fn format_status(status: &Value) -> String {
     let Some(fields) = status.as_object() else {
-        return plain_text(status);
+        return format_nested(status);
     };
-    let mut text = readiness(status, "not_ready");
-    text.push_str(&absent(status));
+    let mut text = format_readiness(status, "not_ready");
+    text.push_str(&format_unreachable(status));
     // The readiness line and the member table cover these.
     let mut printed = vec!["ready", "not_ready", "members"];
-    for group in STATUS {
-        let group: Map<String, Value> = group
+    for section in STATUS_SECTIONS {
+        let section: Map<String, Value> = section
             .iter()
             .filter_map(|key| Some(((*key).to_owned(), fields.get(*key)?.clone())))
             .filter(|(_, value)| has_value(value))
             .collect();
-        if !group.is_empty() {
+        if !section.is_empty() {
             text.push('\n');
         }
-        for key in STATUS.iter().copied().flatten() {
+        for key in STATUS_SECTIONS.iter().copied().flatten() {
             if *key == "upgrade"
-                && let Some(value) = group.get(*key)
+                && let Some(value) = section.get(*key)
             {
-                let sentence = Value::String(upgrade(value));
+                let sentence = Value::String(format_upgrade(value));
                 write_field(&mut text, key, &sentence, 0);
-            } else if let Some(value) = group.get(*key) {
+            } else if let Some(value) = section.get(*key) {
                 write_field(&mut text, key, value, 0);
             }
         }
     }
-    printed.extend(STATUS.iter().copied().flatten());
+    printed.extend(STATUS_SECTIONS.iter().copied().flatten());
     // Fields of newer releases.
     for (key, value) in fields {
         if !printed.contains(&key.as_str()) && has_value(value) {
@@ -113,25 +113,25 @@ pub fn status(status: &Value) -> String {
 }
 
 /// The remaining steps of an upgrade, and the rollback deadline.
-fn upgrade(status: &Value) -> String {
-    let level = plain(&status["level"]);
-    let behind = status["behind"].as_array().into_iter().flatten();
-    let behind: Vec<String> = behind.map(plain).collect();
-    if !behind.is_empty() {
-        let behind = behind.join(", ");
-        return format!("to level {level} after the upgrade of {behind}");
+fn format_upgrade(status: &Value) -> String {
+    let level = format_scalar(&status["level"]);
+    let outdated = status["behind"].as_array().into_iter().flatten();
+    let outdated: Vec<String> = outdated.map(format_scalar).collect();
+    if !outdated.is_empty() {
+        let outdated = outdated.join(", ");
+        return format!("to level {level} after the upgrade of {outdated}");
     }
-    let rises = match status["rises_in_s"].as_u64() {
+    let when = match status["rises_in_s"].as_u64() {
         Some(seconds) => format!(" in {} h {} min", seconds / 3_600, seconds / 60 % 60),
         None => " after one day".to_owned(),
     };
     format!(
-        "to level {level}{rises}, or immediately with `trellis upgrade finish`; until then, any node can be downgraded"
+        "to level {level}{when}, or immediately with `trellis upgrade finish`; until then, any node can be downgraded"
     )
 }
 
 /// Formats a `/readyz` response: readiness, then each check.
-pub fn health(report: &Value) -> String {
+pub fn format_health(report: &Value) -> String {
     let checks = report.get("checks").and_then(Value::as_array);
     let checks: Vec<&Value> = checks.into_iter().flatten().collect();
     let passed = |check: &Value| check.get("ok") == Some(&Value::Bool(true));
@@ -139,16 +139,20 @@ pub fn health(report: &Value) -> String {
         Some(Value::Bool(true)) => "ready\n".to_owned(),
         _ => {
             let found = checks.iter().filter(|check| !passed(check));
-            let mut found: Vec<String> = found.map(|check| plain(&check["found"])).collect();
+            let mut found: Vec<String> =
+                found.map(|check| format_scalar(&check["found"])).collect();
             if found.is_empty() {
-                found.extend(report.get("stage").map(plain));
+                found.extend(report.get("stage").map(format_scalar));
             }
             format!("not ready: {}\n", found.join("; "))
         }
     };
     for check in checks {
         let label = if passed(check) { "ok" } else { "NO" };
-        let (name, found) = (plain(&check["name"]), plain(&check["found"]));
+        let (name, found) = (
+            format_scalar(&check["name"]),
+            format_scalar(&check["found"]),
+        );
         // Writing to a string cannot fail.
         let _ = writeln!(text, "  {label}  {name:<10}  {found}");
     }
@@ -156,7 +160,7 @@ pub fn health(report: &Value) -> String {
 }
 
 /// Whether the node is ready, and why not. Empty if its release does not report this.
-pub(super) fn readiness(report: &Value, reasons: &str) -> String {
+pub(super) fn format_readiness(report: &Value, reasons: &str) -> String {
     match report.get("ready") {
         Some(Value::Bool(true)) => {
             let members = report.get("members").and_then(Value::as_array);
@@ -174,7 +178,7 @@ pub(super) fn readiness(report: &Value, reasons: &str) -> String {
         }
         Some(_) => {
             let reasons = report.get(reasons).and_then(Value::as_array);
-            let reasons: Vec<String> = reasons.into_iter().flatten().map(plain).collect();
+            let reasons: Vec<String> = reasons.into_iter().flatten().map(format_scalar).collect();
             format!("NOT READY: {}\n", reasons.join("; "))
         }
         None => String::new(),
@@ -182,11 +186,14 @@ pub(super) fn readiness(report: &Value, reasons: &str) -> String {
 }
 
 /// One line per unreachable member, with the reason.
-fn absent(report: &Value) -> String {
+fn format_unreachable(report: &Value) -> String {
     let members = report.get("members").and_then(Value::as_array);
     let lines = members.into_iter().flatten().filter_map(|member| {
         let reason = member.get("why_absent").and_then(Value::as_str)?;
-        let (name, address) = (plain(&member["name"]), plain(&member["address"]));
+        let (name, address) = (
+            format_scalar(&member["name"]),
+            format_scalar(&member["address"]),
+        );
         Some(format!("{name} at {address} is unreachable: {reason}\n"))
     });
     lines.collect()
@@ -216,10 +223,14 @@ pub fn member_table(members: &Value) -> String {
     let mut rows = vec![COLUMNS.map(str::to_owned)];
     let members = members.get("members").and_then(Value::as_array);
     rows.extend(members.into_iter().flatten().map(|member| {
-        COLUMNS.map(|column| member.get(column).map_or_else(|| "-".to_owned(), plain))
+        COLUMNS.map(|column| {
+            member
+                .get(column)
+                .map_or_else(|| "-".to_owned(), format_scalar)
+        })
     }));
     rows[1..].sort();
-    aligned(&rows)
+    align_columns(&rows)
 }
 
 /// Prints the result of an action, or returns its error.
@@ -227,7 +238,7 @@ pub fn print_result(response: AdminResponse) -> Result<(), Failure> {
     let body = response.into_result()?;
     match body["done"].as_str() {
         Some(summary) => print(&format!("{summary}\n")),
-        None => print(&plain_text(&body)),
+        None => print(&format_nested(&body)),
     }
     Ok(())
 }
@@ -249,7 +260,7 @@ mod tests {
             ],
         });
         assert_eq!(
-            status(&ready),
+            format_status(&ready),
             "ready; 1 of 2 voters reachable\n\
              b at b:1 is unreachable: no route\n\
              \nname: a\nterm: 3\n\
@@ -258,21 +269,22 @@ mod tests {
              a     -     -        1        true   -       true     -            0\n\
              b     -     b:1      -        true   -       false    -            -\n"
         );
-        let out =
+        let not_ready =
             json!({ "ready": false, "not_ready": ["no leader", "closed"], "stage": "running" });
         assert_eq!(
-            status(&out),
+            format_status(&not_ready),
             "NOT READY: no leader; closed\n\nstage: running\n"
         );
     }
 
     #[test]
     fn upgrade_shows_outdated_members_or_the_rollback_deadline() {
-        let report = |upgrade: Value| status(&json!({ "feature_level": 1, "upgrade": upgrade }));
-        let behind = report(json!({ "level": 2, "behind": ["b (0.1.0)"], "rises_in_s": null }));
+        let report =
+            |upgrade: Value| format_status(&json!({ "feature_level": 1, "upgrade": upgrade }));
+        let outdated = report(json!({ "level": 2, "behind": ["b (0.1.0)"], "rises_in_s": null }));
         assert!(
-            behind.contains("upgrade: to level 2 after the upgrade of b (0.1.0)"),
-            "{behind}"
+            outdated.contains("upgrade: to level 2 after the upgrade of b (0.1.0)"),
+            "{outdated}"
         );
         let ready = report(json!({ "level": 2, "behind": [], "rises_in_s": 86_399 }));
         assert!(
@@ -289,11 +301,14 @@ mod tests {
             { "name": "leader", "ok": false, "found": "no leader" },
         ]});
         assert_eq!(
-            health(&report),
+            format_health(&report),
             "not ready: no leader\n  ok  runtime     turned\n  NO  leader      no leader\n"
         );
         let starting = json!({ "ok": false, "checks": [], "stage": "storage is being opened" });
-        assert_eq!(health(&starting), "not ready: storage is being opened\n");
-        assert_eq!(health(&json!({ "ok": true })), "ready\n");
+        assert_eq!(
+            format_health(&starting),
+            "not ready: storage is being opened\n"
+        );
+        assert_eq!(format_health(&json!({ "ok": true })), "ready\n");
     }
 }

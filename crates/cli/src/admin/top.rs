@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::status::{member_table, readiness};
+use super::status::{format_readiness, member_table};
 use crate::{
     args::AdminArgs,
     client::Client,
@@ -17,7 +17,7 @@ use crate::{
     output::{
         print,
         table::{QueueRow, queue_table},
-        unreachable_groups,
+        unreachable_groups_warning,
     },
 };
 
@@ -41,10 +41,10 @@ const CLEAR_BELOW: &str = "\x1b[J";
 const CLEAR_SCREEN: &str = "\x1b[2J";
 
 /// Shows nodes, rates and the longest tubes. On a terminal, refreshes until interrupted.
-pub fn top(admin: &AdminArgs, every: u64) -> Result<(), Failure> {
+pub fn top(admin: &AdminArgs, interval_s: u64) -> Result<(), Failure> {
     let node = admin.connect()?;
-    let live = stdout().is_terminal();
-    let mut before: Option<(Instant, u64)> = None;
+    let is_terminal = stdout().is_terminal();
+    let mut previous: Option<(Instant, u64)> = None;
     loop {
         let path = format!("/v1/queues?sort=backlog&limit={TUBES_SHOWN}");
         let (status, page) = (
@@ -53,19 +53,19 @@ pub fn top(admin: &AdminArgs, every: u64) -> Result<(), Failure> {
         );
         let sent = page["totals"]["sent"].as_u64().unwrap_or_default();
         let now = Instant::now();
-        let rate = before.map(|(at, count)| {
+        let rate = previous.map(|(at, count)| {
             sent.saturating_sub(count) as f64 / now.duration_since(at).as_secs_f64()
         });
-        let screen = screen(&status, &page, rate);
-        if !live {
+        let screen = format_screen(&status, &page, rate);
+        if !is_terminal {
             print(&screen);
             return Ok(());
         }
-        let clear = if before.is_none() { CLEAR_SCREEN } else { "" };
+        let clear = if previous.is_none() { CLEAR_SCREEN } else { "" };
         let lines = screen.replace('\n', CLEAR_LINE_END);
         print(&format!("{clear}{HOME}{lines}{CLEAR_BELOW}"));
-        before = Some((now, sent));
-        thread::sleep(Duration::from_secs(every));
+        previous = Some((now, sent));
+        thread::sleep(Duration::from_secs(interval_s));
     }
 }
 
@@ -99,9 +99,9 @@ pub fn tubes(
     Ok(())
 }
 
-fn screen(status: &Value, page: &Value, rate: Option<f64>) -> String {
+fn format_screen(status: &Value, page: &Value, rate: Option<f64>) -> String {
     let count = |key: &str| page["totals"][key].as_u64().unwrap_or_default();
-    let mut text = readiness(status, "not_ready");
+    let mut text = format_readiness(status, "not_ready");
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
@@ -141,7 +141,7 @@ fn tube_table(page: &Value) -> String {
     if total > rows.len() as u64 {
         let _ = writeln!(text, "{} of {total} tubes", rows.len());
     }
-    text + &unreachable_groups(page).unwrap_or_default()
+    text + &unreachable_groups_warning(page).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn the_waiting_count_is_not_attributed_to_workers_alone() {
-        let text = screen(&json!({}), &json!({"totals": {"waiting": 22}}), None);
+        let text = format_screen(&json!({}), &json!({"totals": {"waiting": 22}}), None);
         assert!(text.contains("22 workers or webhook senders"), "{text}");
     }
 }

@@ -106,7 +106,7 @@ fn connect_to_all(admin: &AdminArgs) -> Result<Vec<Client>, Failure> {
         let resolved: Vec<String> = resolved
             .into_iter()
             .flatten()
-            .map(|it| it.to_string())
+            .map(|socket_address| socket_address.to_string())
             .collect();
         match resolved.len() {
             0 | 1 => vec![address.to_owned()],
@@ -127,22 +127,25 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
             .iter()
             .map(|client| scope.spawn(move || client.get("/v1/status")))
             .collect();
-        requests.into_iter().flat_map(|it| it.join()).collect()
+        requests
+            .into_iter()
+            .flat_map(|request| request.join())
+            .collect()
     });
     let mut statuses = Vec::new();
-    let mut absent = Failure::new(Exit::Failed, "no node that responds belongs to a cluster");
+    let mut no_cluster = Failure::new(Exit::Failed, "no node that responds belongs to a cluster");
     let mut refused = None;
     for response in responses {
         match response {
             // A node that is starting or quarantined has no status.
             Ok(response) if response.status == 503 => {
-                absent = response.into_result().err().unwrap_or(absent);
+                no_cluster = response.into_result().err().unwrap_or(no_cluster);
             }
             Ok(response) => match response.into_result().and_then(parse) {
                 Ok(status) => statuses.push(status),
                 Err(failure) => refused = Some(failure),
             },
-            Err(failure) => absent = failure,
+            Err(failure) => no_cluster = failure,
         }
     }
     let best = statuses
@@ -151,7 +154,7 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
         .max_by_key(|status| (status.leads, status.leader.is_some(), status.committed));
     match (best, refused) {
         (None, Some(failure)) => Err(failure),
-        (best, _) => Ok(best.ok_or(absent)),
+        (best, _) => Ok(best.ok_or(no_cluster)),
     }
 }
 

@@ -47,7 +47,7 @@ impl Client {
     pub fn stream(&self, path: &str) -> Result<impl Read + use<>, Failure> {
         self.find_responding_node(Port::Admin);
         let mut errors = Vec::new();
-        for (_, url) in self.nodes.in_turn() {
+        for (_, url) in self.nodes.starting_at_current() {
             let reply = match self.download(url, path) {
                 Ok(response) if response.status().is_success() => {
                     return Ok(response.into_body().into_reader());

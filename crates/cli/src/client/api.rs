@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     exit::{Exit, Failure},
-    output::{print, unreachable_groups},
+    output::{print, unreachable_groups_warning},
 };
 
 /// A successful response. It is parsed on demand, so `--json` also works for values that this release does not know.
@@ -79,7 +79,7 @@ impl Client {
     /// Reads a queue or plain tube, if it exists.
     pub fn queue(&self, name: &str) -> Result<Option<Queue>, ClientError> {
         match self.call(&ShowQueue::request(queue_name(name)?, ())) {
-            Err(error) if error.is(Code::QueueNotFound) => Ok(None),
+            Err(error) if error.has_code(Code::QueueNotFound) => Ok(None),
             result => Ok(Some(result?.parse()?)),
         }
     }
@@ -102,9 +102,9 @@ impl Client {
     fn warn_if_partial(&self, text: &str) {
         if text.contains("\"silent_groups\"")
             && let Ok(response) = serde_json::from_str(text)
-            && let Some(warning) = unreachable_groups(&response)
+            && let Some(warning) = unreachable_groups_warning(&response)
         {
-            self.warning.call_once(|| eprint!("{warning}"));
+            self.partial_warning.call_once(|| eprint!("{warning}"));
         }
     }
 }

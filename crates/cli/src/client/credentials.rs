@@ -28,7 +28,7 @@ pub struct Credentials {
 const SYSTEM_CAS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Trusts the CAs in `ca`, or by default those of the system.
-pub(super) fn tls(ca: Option<&Path>) -> Result<TlsConfig, Failure> {
+pub(super) fn tls_config(ca: Option<&Path>) -> Result<TlsConfig, Failure> {
     let path = ca.unwrap_or(Path::new(SYSTEM_CAS));
     let invalid = |reason: &dyn fmt::Display| {
         let reason = format!(
@@ -51,12 +51,12 @@ pub(super) fn tls(ca: Option<&Path>) -> Result<TlsConfig, Failure> {
     }
     Ok(TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&certificates))
-        .unversioned_rustls_crypto_provider(trellis_tls::provider())
+        .unversioned_rustls_crypto_provider(trellis_tls::crypto_provider())
         .build())
 }
 
 /// Reads the token from `--token-file`, or else from TRELLIS_TOKEN.
-pub(super) fn token(credentials: &Credentials) -> Result<Option<String>, Failure> {
+pub(super) fn read_token(credentials: &Credentials) -> Result<Option<String>, Failure> {
     let (token, source) = match &credentials.token_file {
         Some(path) => {
             let source = path.display().to_string();

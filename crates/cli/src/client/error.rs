@@ -25,7 +25,7 @@ impl ClientError {
     }
 
     /// Whether the error has this code.
-    pub fn is(&self, code: Code) -> bool {
+    pub fn has_code(&self, code: Code) -> bool {
         self.code() == Some(code)
     }
 
@@ -42,8 +42,8 @@ impl ClientError {
     pub fn is_transient(&self) -> bool {
         self.failure.exit == Exit::Unreachable
             || self.is_proxy_error
-            || self.is(Code::NotServing)
-            || self.code().is_some_and(Code::is_unanswered)
+            || self.has_code(Code::NotServing)
+            || self.code().is_some_and(Code::is_cluster_unavailable)
     }
 
     /// Whether the request may have taken effect despite the error.

@@ -19,7 +19,7 @@ impl Client {
             self.find_responding_node(port);
         }
         let (mut uncertain, mut refusal, mut errors) = (None, None, Vec::new());
-        for (attempt, (index, url)) in self.nodes.in_turn().enumerate() {
+        for (attempt, (index, url)) in self.nodes.starting_at_current().enumerate() {
             let is_last = attempt + 1 == self.nodes.urls.len();
             let result = self.exchange(url, raw, (!is_last).then_some(READ_TIMEOUT));
             let result = result.map_err(|error| NoResponse::new(url, port, error));

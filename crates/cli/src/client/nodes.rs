@@ -20,7 +20,7 @@ impl Nodes {
     }
 
     /// Each node with its index, starting with the current one.
-    pub(super) fn in_turn(&self) -> impl Iterator<Item = (usize, &str)> {
+    pub(super) fn starting_at_current(&self) -> impl Iterator<Item = (usize, &str)> {
         let urls = self.urls.iter().map(String::as_str).enumerate().cycle();
         urls.skip(self.current.load(Relaxed)).take(self.urls.len())
     }

@@ -11,7 +11,7 @@ use ureq::{
 };
 
 use super::{
-    credentials::{Credentials, tls, token},
+    credentials::{Credentials, read_token, tls_config},
     nodes::Nodes,
 };
 use crate::exit::{Exit, Failure};
@@ -29,7 +29,7 @@ pub struct Client {
     token: Option<String>,
     worker_name: Option<String>,
     /// Limits the warning about unreachable groups to one per command.
-    pub(super) warning: Once,
+    pub(super) partial_warning: Once,
 }
 
 /// The port that a request is meant for.
@@ -48,7 +48,9 @@ pub(super) struct Reply {
 
 /// The entries of a comma-separated list of addresses.
 pub fn addresses(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|it| !it.is_empty())
+    list.split(',')
+        .map(str::trim)
+        .filter(|address| !address.is_empty())
 }
 
 impl Client {
@@ -66,9 +68,9 @@ impl Client {
         if addresses(list).next().is_none() {
             return Err(Failure::new(Exit::Usage, "the node address is empty"));
         }
-        let token = token(credentials)?;
+        let token = read_token(credentials)?;
         let tls = match addresses(list).any(|address| address.starts_with("https://")) {
-            true => tls(credentials.ca.as_deref())?,
+            true => tls_config(credentials.ca.as_deref())?,
             false => TlsConfig::default(),
         };
         Ok(Self {
@@ -78,7 +80,7 @@ impl Client {
     }
 
     /// Names this client in lists of workers and in history.
-    pub(crate) fn named(self, name: String) -> Self {
+    pub(crate) fn with_worker_name(self, name: String) -> Self {
         Self {
             worker_name: Some(name),
             ..self
@@ -111,7 +113,7 @@ impl Client {
             agent: config.build().into(),
             token: None,
             worker_name: None,
-            warning: Once::new(),
+            partial_warning: Once::new(),
         }
     }
 

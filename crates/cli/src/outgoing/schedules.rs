@@ -7,7 +7,7 @@ use trellis_api::{
     routes::{
         DeleteSchedule, ListSchedules, PauseSchedule, PutSchedule, ResumeSchedule, RunSchedule,
     },
-    schedules::{self, NewSchedule, Schedule, ScheduleName, own_queue},
+    schedules::{self, NewSchedule, Schedule, ScheduleName, schedule_queue_name},
 };
 
 use super::{
@@ -18,7 +18,7 @@ use crate::{
     args::CommonArgs,
     client::{ClientError, Response, invalid_response},
     exit::{Exit, Failure},
-    output::{notice, print, table::aligned, value_text},
+    output::{notice, print, table::align_columns, value_text},
 };
 
 /// `trellis schedules …`
@@ -31,7 +31,7 @@ pub fn schedules(command: SchedulesCommand) -> Result<(), Failure> {
             common.print(&response, |_| format!("{name} is paused\n"))
         }
         SchedulesCommand::Resume { name, common } => {
-            common.print(&call::<ResumeSchedule>(&name, &common)?, next_runs)
+            common.print(&call::<ResumeSchedule>(&name, &common)?, format_next_runs)
         }
         SchedulesCommand::Run { name, common } => {
             common.print(&call::<RunSchedule>(&name, &common)?, |run| {
@@ -83,7 +83,7 @@ fn derive_name(args: &CreateArgs) -> String {
 fn create(mut args: CreateArgs) -> Result<(), Failure> {
     normalize(&mut args)?;
     let name = args.name.clone().unwrap_or_else(|| derive_name(&args));
-    own_queue(&name).map_err(ClientError::from)?;
+    schedule_queue_name(&name).map_err(ClientError::from)?;
     let body = serde_json::from_str(&args.body)
         .map_err(|error| Failure::new(Exit::Usage, format!("--body is not valid JSON: {error}")))?;
     let has_secret = args.url.is_some() && !args.dry_run;
@@ -107,21 +107,27 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
         request.precondition = Precondition::Version(0);
     }
     let response = match args.common.connect()?.call(&request) {
-        Err(error) if error.is(Code::Conflict) && error.field().is_none() => {
+        Err(error) if error.has_code(Code::Conflict) && error.field().is_none() => {
             let reason = format!("schedule {name} already exists: pass --replace to replace it");
             return Err(Failure::new(Exit::Failed, reason));
         }
         result => result?,
     };
-    for warning in response.parse().map(|it| it.warnings).unwrap_or_default() {
+    for warning in response
+        .parse()
+        .map(|created| created.warnings)
+        .unwrap_or_default()
+    {
         notice(&format!("warning: {warning}"));
     }
     if args.name.is_none() && !args.common.json {
         print(&format!("the schedule is named {name}\n"));
     }
     args.common.print(&response, |schedule| match has_secret {
-        true => format_secret(schedule.secret.as_deref(), &schedule.queue) + &next_runs(schedule),
-        false => next_runs(schedule),
+        true => {
+            format_secret(schedule.secret.as_deref(), &schedule.queue) + &format_next_runs(schedule)
+        }
+        false => format_next_runs(schedule),
     })
 }
 
@@ -133,7 +139,7 @@ fn next_times(schedule: &Schedule) -> &[String] {
     }
 }
 
-fn next_runs(schedule: Schedule) -> String {
+fn format_next_runs(schedule: Schedule) -> String {
     let (queue, next) = (&schedule.queue, next_times(&schedule));
     match next.is_empty() {
         true => format!("no further messages will be sent to {queue}\n"),
@@ -174,7 +180,7 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
             serde_json::from_str(schedule.get()).map_err(invalid_response)?
         ));
     }
-    print(&aligned(&rows));
+    print(&align_columns(&rows));
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use crate::{
     args::CommonArgs,
     client::{invalid_response, queue_name},
     exit::{Exit, Failure},
-    output::{consumer::delivery_problem, duration, one_line, print, table::aligned},
+    output::{consumer::delivery_problem, format_duration, one_line, print, table::align_columns},
     queues::all_queues,
 };
 
@@ -56,7 +56,7 @@ pub fn webhooks(command: WebhooksCommand) -> Result<(), Failure> {
                     Some(0) => text + "every failed delivery costs a retry\n",
                     Some(grace) => format!(
                         "{text}an outage of the receiver costs no retries for up to {}\n",
-                        duration(grace.into())
+                        format_duration(grace.into())
                     ),
                     None => text,
                 }
@@ -110,13 +110,19 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
     // Untyped, so that `--json` keeps the fields of later releases.
     let mut webhooks = Vec::new();
-    for queue in all_queues(&client, "")?.into_iter().filter(|it| it.managed) {
-        let mut shown: Value = match client.call(&ShowQueue::request(queue_name(&queue.name)?, ()))
+    for queue in all_queues(&client, "")?
+        .into_iter()
+        .filter(|value| value.managed)
+    {
+        let mut details: Value =
+            match client.call(&ShowQueue::request(queue_name(&queue.name)?, ())) {
+                Err(error) if error.has_code(Code::QueueNotFound) => continue,
+                result => result?.parse_as()?,
+            };
+        if let Some(consumer) = details
+            .get_mut("consumer")
+            .filter(|value| value["kind"] == "url")
         {
-            Err(error) if error.is(Code::QueueNotFound) => continue,
-            result => result?.parse_as()?,
-        };
-        if let Some(consumer) = shown.get_mut("consumer").filter(|it| it["kind"] == "url") {
             consumer["queue"] = queue.name.as_str().into();
             webhooks.push((queue, consumer.take()));
         }
@@ -140,7 +146,7 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
             state,
         ]);
     }
-    print(&aligned(&rows));
+    print(&align_columns(&rows));
     Ok(())
 }
 

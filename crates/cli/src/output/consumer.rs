@@ -2,7 +2,7 @@
 
 use trellis_api::consumer::{Consumer, ConsumerKind};
 
-use super::text::{duration, one_line};
+use super::text::{format_duration, one_line};
 
 /// Why a webhook is not being delivered.
 pub(crate) fn delivery_problem(consumer: &Consumer) -> Option<String> {
@@ -10,7 +10,7 @@ pub(crate) fn delivery_problem(consumer: &Consumer) -> Option<String> {
         (Some(reason), ..) => format!("stopped: {reason} (restart it with `trellis webhooks set`)"),
         (_, Some(seconds), error) => format!(
             "failing, next attempt in {}: {}",
-            duration(seconds),
+            format_duration(seconds),
             error.as_deref().unwrap_or("the circuit breaker is open")
         ),
         (_, _, Some(error)) => format!("failing: {error}"),

@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 use serde_json::Value;
 
 /// One `key: value` line per field, with nested values indented.
-pub(crate) fn plain_text(value: &Value) -> String {
+pub(crate) fn format_nested(value: &Value) -> String {
     let mut text = String::new();
-    write_plain(&mut text, value, 0);
+    write_nested(&mut text, value, 0);
     text
 }
 
-fn write_plain(text: &mut String, value: &Value, depth: usize) {
+fn write_nested(text: &mut String, value: &Value, depth: usize) {
     let pad = "  ".repeat(depth);
     // Writing to a string cannot fail.
     match value {
@@ -22,17 +22,17 @@ fn write_plain(text: &mut String, value: &Value, depth: usize) {
         }
         Value::Array(items) => {
             for item in items {
-                if is_nested(item) && flat(item).is_none() {
+                if is_nested(item) && format_flat_object(item).is_none() {
                     let _ = writeln!(text, "{pad}-");
-                    write_plain(text, item, depth + 1);
+                    write_nested(text, item, depth + 1);
                 } else {
-                    let item = flat(item).unwrap_or_else(|| plain(item));
+                    let item = format_flat_object(item).unwrap_or_else(|| format_scalar(item));
                     let _ = writeln!(text, "{pad}- {item}");
                 }
             }
         }
         value => {
-            let _ = writeln!(text, "{pad}{}", plain(value));
+            let _ = writeln!(text, "{pad}{}", format_scalar(value));
         }
     }
 }
@@ -40,25 +40,25 @@ fn write_plain(text: &mut String, value: &Value, depth: usize) {
 pub(crate) fn write_field(text: &mut String, key: &str, value: &Value, depth: usize) {
     let pad = "  ".repeat(depth);
     // Writing to a string cannot fail.
-    if let Some(flat) = flat(value) {
+    if let Some(flat) = format_flat_object(value) {
         let _ = writeln!(text, "{pad}{key}: {flat}");
     } else if is_nested(value) {
         let _ = writeln!(text, "{pad}{key}:");
-        write_plain(text, value, depth + 1);
+        write_nested(text, value, depth + 1);
     } else {
-        let _ = writeln!(text, "{pad}{key}: {}", plain(value));
+        let _ = writeln!(text, "{pad}{key}: {}", format_scalar(value));
     }
 }
 
 /// Formats an object on one line, unless it has nested values.
-fn flat(value: &Value) -> Option<String> {
+fn format_flat_object(value: &Value) -> Option<String> {
     let fields = value.as_object().filter(|fields| !fields.is_empty())?;
     if fields.values().any(is_nested) {
         return None;
     }
     let fields = fields
         .iter()
-        .map(|(key, value)| format!("{key}: {}", plain(value)));
+        .map(|(key, value)| format!("{key}: {}", format_scalar(value)));
     Some(fields.collect::<Vec<_>>().join(", "))
 }
 
@@ -70,7 +70,7 @@ fn is_nested(value: &Value) -> bool {
     }
 }
 
-pub(crate) fn plain(value: &Value) -> String {
+pub(crate) fn format_scalar(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => "-".to_owned(),

@@ -5,6 +5,8 @@ pub(crate) mod json;
 pub(crate) mod table;
 mod text;
 
-pub use table::aligned;
-pub(crate) use text::{duration, milliseconds, one_line, setting_change, unreachable_groups};
+pub use table::align_columns;
+pub(crate) use text::{
+    format_duration, format_milliseconds, one_line, setting_change, unreachable_groups_warning,
+};
 pub use text::{message_count, notice, print, value_text};

@@ -1,12 +1,12 @@
 //! Tables.
 
-use super::text::duration;
+use super::text::format_duration;
 
 /// Formats rows as left-aligned columns.
-pub fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
-    let width = |at: usize| {
+pub fn align_columns<const N: usize>(rows: &[[String; N]]) -> String {
+    let width = |column: usize| {
         rows.iter()
-            .map(|row| row[at].chars().count())
+            .map(|row| row[column].chars().count())
             .max()
             .unwrap_or(0)
     };
@@ -43,7 +43,9 @@ pub(crate) fn queue_table(heading: &str, rows: &[QueueRow<'_>]) -> String {
     );
     for row in rows {
         let [ready, in_flight, delayed, buried, waiting] = row.counts;
-        let oldest = row.oldest_age_s.map_or_else(|| "-".to_owned(), duration);
+        let oldest = row
+            .oldest_age_s
+            .map_or_else(|| "-".to_owned(), format_duration);
         let gap = if row.note.is_empty() { "" } else { "  " };
         text += &format!(
             "{:width$} {ready:>9} {in_flight:>9} {delayed:>9} {buried:>9} {waiting:>8} {oldest:>8}{gap}{}\n",

@@ -47,7 +47,7 @@ pub(crate) fn one_line(text: &str) -> String {
 }
 
 /// Formats seconds as `12s`, `5m`, `3h` or `2d`.
-pub(crate) fn duration(seconds: u64) -> String {
+pub(crate) fn format_duration(seconds: u64) -> String {
     match seconds {
         0..100 => format!("{seconds}s"),
         100..6_000 => format!("{}m", seconds / 60),
@@ -57,16 +57,16 @@ pub(crate) fn duration(seconds: u64) -> String {
 }
 
 /// Formats milliseconds as `40ms`, `2.5s` or `5m`.
-pub(crate) fn milliseconds(ms: u64) -> String {
+pub(crate) fn format_milliseconds(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms}ms"),
         1_000..10_000 => format!("{}.{}s", ms / 1_000, ms % 1_000 / 100),
-        _ => duration(ms / 1_000),
+        _ => format_duration(ms / 1_000),
     }
 }
 
 /// A warning if a response of either port lacks the data of some groups.
-pub(crate) fn unreachable_groups(response: &Value) -> Option<String> {
+pub(crate) fn unreachable_groups_warning(response: &Value) -> Option<String> {
     let groups = response["silent_groups"].as_array()?;
     let groups: Vec<String> = groups.iter().map(Value::to_string).collect();
     let suffix = "the results are incomplete";
@@ -88,10 +88,14 @@ mod tests {
 
     #[test]
     fn the_warning_names_unreachable_groups() {
-        assert_eq!(unreachable_groups(&json!({"queues": []})), None);
-        assert_eq!(unreachable_groups(&json!({"silent_groups": []})), None);
-        let warning =
-            |groups| unreachable_groups(&json!({ "silent_groups": groups })).expect("a sentence");
+        assert_eq!(unreachable_groups_warning(&json!({"queues": []})), None);
+        assert_eq!(
+            unreachable_groups_warning(&json!({"silent_groups": []})),
+            None
+        );
+        let warning = |groups| {
+            unreachable_groups_warning(&json!({ "silent_groups": groups })).expect("a sentence")
+        };
         assert!(warning(json!([1])).starts_with("group 1 did not respond"));
         assert!(warning(json!([1, 2])).starts_with("groups 1, 2 did not respond"));
     }

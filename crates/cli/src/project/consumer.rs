@@ -24,44 +24,44 @@ const CONSUMER_KEYS: [&str; 5] = ["kind", "url", "outage_grace_s", "headers", "i
 /// Validates the table of `queue`. Values get the form in which the API returns them, so that they can be compared.
 pub(super) fn normalize(section: &str, queue: &str, entry: &mut Entry) -> Result<(), Failure> {
     let settings = setting_names();
-    let known: Vec<_> = ["queue"]
+    let known_keys: Vec<_> = ["queue"]
         .into_iter()
         .chain(CONSUMER_KEYS)
         .chain(settings.iter().map(String::as_str))
         .collect();
     translate_wrangler_keys(entry)?;
-    for name in &known {
+    for name in &known_keys {
         if let Some(alias) = name.strip_suffix("_s") {
             entry.rename(alias, name)?;
         }
     }
-    entry.check_keys(section, &known)?;
-    let Entry { fields, origin } = entry;
+    entry.check_keys(section, &known_keys)?;
+    let Entry { fields, location } = entry;
     let mut consumer = Map::new();
     for (key, value) in std::mem::take(fields) {
         if !CONSUMER_KEYS.contains(&key.as_str()) {
-            let value = setting(&key, value)
+            let value = normalize_setting(&key, value)
                 .map_err(|detail| ClientError::from(Problem::malformed(&key, detail)));
             fields.insert(
                 key,
-                value.map_err(|error| origin.locate(&format!("queue {queue}"), error))?,
+                value.map_err(|error| location.locate(&format!("queue {queue}"), error))?,
             );
             continue;
         }
-        let value = consumer_field(&key, value)
-            .map_err(|reason| origin.invalid(&key, format!("{key}: {reason}")))?;
+        let value = normalize_consumer_field(&key, value)
+            .map_err(|reason| location.invalid(&key, format!("{key}: {reason}")))?;
         consumer.insert(key, value);
     }
     if consumer.contains_key("url") {
         consumer.entry("kind").or_insert("url".into());
     } else if let Some(key) = consumer.keys().find(|key| *key != "kind") {
-        return Err(origin.invalid(key, format!("{key} requires url")));
+        return Err(location.invalid(key, format!("{key} requires url")));
     }
     if !consumer.is_empty() {
         parse_body::<NewConsumer>(&json!(consumer).to_string()).map_err(|error| {
             error
                 .failure
-                .context(format!("{}: kind", origin.place("kind")))
+                .context(format!("{}: kind", location.position("kind")))
         })?;
         fields.insert(CONSUMER.to_owned(), consumer.into());
     }
@@ -73,7 +73,7 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
     if let Some(value) = entry.fields.get_mut(TIMEOUT) {
         let invalid = || {
             entry
-                .origin
+                .location
                 .invalid(TIMEOUT, format!("{TIMEOUT} must be a positive integer"))
         };
         *value = value.as_u64().ok_or_else(invalid)?.div_ceil(1_000).into();
@@ -89,7 +89,7 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
         }
         Some(_) => {
             return Err(entry
-                .origin
+                .location
                 .invalid("type", "type must be \"worker\" or \"http_pull\""));
         }
     }
@@ -97,7 +97,7 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
 }
 
 /// Errors do not repeat header values, which may be credentials.
-fn consumer_field(key: &str, value: Value) -> Result<Value, String> {
+fn normalize_consumer_field(key: &str, value: Value) -> Result<Value, String> {
     match (key, value) {
         ("outage_grace_s", Value::String(text)) => units::seconds(&text).map(Value::from),
         ("outage_grace_s", value) => units::seconds(&value.to_string()).map(Value::from),
@@ -118,17 +118,23 @@ fn consumer_field(key: &str, value: Value) -> Result<Value, String> {
     }
 }
 
-fn setting(key: &str, value: Value) -> Result<Value, String> {
-    let named = |reason: String| format!("{key}: {reason}");
+fn normalize_setting(key: &str, value: Value) -> Result<Value, String> {
+    let with_key = |reason: String| format!("{key}: {reason}");
     let value = match value {
         // Here null deletes the history, which is the opposite of `unlimited`.
-        Value::String(text) if key == "history_s" => json!(units::history(&text).map_err(named)?),
-        Value::String(text) if key == "history_bytes" => units::bytes(&text).map_err(named)?.into(),
+        Value::String(text) if key == "history_s" => {
+            json!(units::history(&text).map_err(with_key)?)
+        }
+        Value::String(text) if key == "history_bytes" => {
+            units::bytes(&text).map_err(with_key)?.into()
+        }
         // TOML has no null.
         Value::String(text) if text.is_empty() || text == UNLIMITED => Value::Null,
-        Value::String(text) if key.ends_with("_s") => units::seconds(&text).map_err(named)?.into(),
-        Value::String(text) if key == "max_bytes" => units::bytes(&text).map_err(named)?.into(),
-        Value::String(text) if key == "rate" => json!(units::rate(&text).map_err(named)?),
+        Value::String(text) if key.ends_with("_s") => {
+            units::seconds(&text).map_err(with_key)?.into()
+        }
+        Value::String(text) if key == "max_bytes" => units::bytes(&text).map_err(with_key)?.into(),
+        Value::String(text) if key == "rate" => json!(units::rate(&text).map_err(with_key)?),
         Value::Object(mut parts) => {
             parts
                 .values_mut()
@@ -141,7 +147,7 @@ fn setting(key: &str, value: Value) -> Result<Value, String> {
     let changes: ChangedSettings =
         serde_json::from_value(json!({ key: value })).map_err(|error| match value {
             Value::Null => format!("{key} cannot be empty or {UNLIMITED}"),
-            _ => named(
+            _ => with_key(
                 error
                     .to_string()
                     .replace("a JSON number", "a number without quotes"),

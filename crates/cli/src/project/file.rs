@@ -6,7 +6,7 @@ use serde_json::{Map, json};
 use toml::de::DeTable;
 use trellis_api::{
     fields::parse_queue,
-    schedules::{NewSchedule, own_queue},
+    schedules::{NewSchedule, schedule_queue_name},
 };
 
 use super::{
@@ -32,7 +32,7 @@ pub(super) struct Project {
     pub(super) warnings: Vec<String>,
 }
 
-const BATCHES: &str = "workers set it when they connect to /v1/work";
+const SET_BY_WORKERS: &str = "workers set it when they connect to /v1/work";
 const LOCAL_ONLY: &str = "it is an option of `wrangler dev`";
 
 /// Keys of wrangler.toml that have no equivalent among a queue's settings.
@@ -46,9 +46,9 @@ const PRODUCER_IGNORED: &[(&str, &str)] = &[
     ("experimental_remote", LOCAL_ONLY),
 ];
 const CONSUMER_IGNORED: &[(&str, &str)] = &[
-    ("max_batch_size", BATCHES),
-    ("max_batch_timeout", BATCHES),
-    ("max_batch_wait_ms", BATCHES),
+    ("max_batch_size", SET_BY_WORKERS),
+    ("max_batch_timeout", SET_BY_WORKERS),
+    ("max_batch_wait_ms", SET_BY_WORKERS),
     (
         "max_concurrency",
         "it counts batches; use concurrency to limit the messages in flight",
@@ -122,7 +122,7 @@ impl Project {
                         self.add_schedule(entry)?;
                     }
                 }
-                _ => self.ignore_section(name, &source.place(key.span().start)),
+                _ => self.ignore_section(name, &source.position(key.span().start)),
             }
         }
         for entry in consumers {
@@ -143,7 +143,7 @@ impl Project {
     }
 
     /// Other tools may share the file, so an unknown section is not an error.
-    fn ignore_section(&mut self, name: &str, place: &str) {
+    fn ignore_section(&mut self, name: &str, position: &str) {
         let reason = match name {
             "env" => "pass --env NAME to apply [env.NAME] instead of the top level",
             "triggers" => "cron triggers name no queue; declare [[schedules]] instead",
@@ -158,7 +158,7 @@ impl Project {
             _ => return,
         };
         self.warnings.push(format!(
-            "{place}: {name} is ignored; did you mean [[{intended}]]?"
+            "{position}: {name} is ignored; did you mean [[{intended}]]?"
         ));
     }
 
@@ -174,7 +174,7 @@ impl Project {
         let name = take_queue_name(&mut entry, "queue")?;
         if self.queues.contains_key(&name) {
             return Err(entry
-                .origin
+                .location
                 .invalid("queue", format!("the queue {name:?} has two consumers")));
         }
         self.ignore_keys(&mut entry, CONSUMER_IGNORED);
@@ -190,7 +190,7 @@ impl Project {
             let reason = format!(
                 "the queue {name:?} is declared twice; [[queues.sqs]] takes all its settings"
             );
-            return Err(entry.origin.invalid("queue", reason));
+            return Err(entry.location.invalid("queue", reason));
         }
         let (attributes, others): (Map<_, _>, _) = std::mem::take(&mut entry.fields)
             .into_iter()
@@ -200,8 +200,8 @@ impl Project {
         entry.fields.insert(SQS.to_owned(), json!({}));
         for (key, value) in attributes {
             sqs_attributes::translate(&name, &key, &value)
-                .and_then(|more| sqs_attributes::merge(&mut entry.fields, &key, more))
-                .map_err(|reason| entry.origin.invalid(&key, reason))?;
+                .and_then(|translated| sqs_attributes::merge(&mut entry.fields, &key, translated))
+                .map_err(|reason| entry.location.invalid(&key, reason))?;
         }
         self.queues.insert(name, entry);
         Ok(())
@@ -209,23 +209,26 @@ impl Project {
 
     /// Whether `name` is the dead-letter queue of an SQS queue.
     pub(super) fn has_sqs_source(&self, name: &str) -> bool {
-        let mut all = self.queues.values().map(|entry| &entry.fields);
-        all.any(|it| it.contains_key(SQS) && it.get("dead_letter_queue") == Some(&json!(name)))
+        let mut queues = self.queues.values().map(|entry| &entry.fields);
+        queues.any(|fields| {
+            fields.contains_key(SQS) && fields.get("dead_letter_queue") == Some(&json!(name))
+        })
     }
 
     fn add_schedule(&mut self, mut entry: Entry) -> Result<(), Failure> {
         entry.check_keys("schedules", SCHEDULE_KEYS)?;
         let name = entry.take_name("name")?;
-        let origin = &entry.origin;
-        own_queue(&name).map_err(|problem| origin.invalid("name", problem.detail()))?;
+        let location = &entry.location;
+        schedule_queue_name(&name).map_err(|problem| location.invalid("name", problem.detail()))?;
         if self.schedules.contains_key(&name) {
-            return Err(origin.invalid("name", format!("duplicate schedule {name:?}")));
+            return Err(location.invalid("name", format!("duplicate schedule {name:?}")));
         }
         for (key, value) in &entry.fields {
             parse_body::<NewSchedule>(&json!({ key: value }).to_string()).map_err(|error| {
-                error
-                    .failure
-                    .context(format!("{}: schedule {name}: {key}", origin.place(key)))
+                error.failure.context(format!(
+                    "{}: schedule {name}: {key}",
+                    location.position(key)
+                ))
             })?;
         }
         self.schedules.insert(name, entry);
@@ -253,7 +256,7 @@ fn take_queue_name(entry: &mut Entry, key: &str) -> Result<String, Failure> {
     let name = entry.take_name(key)?;
     parse_queue(key, &name).map_err(|problem| {
         entry
-            .origin
+            .location
             .invalid(key, format!("{key} {name:?}: {}", problem.detail()))
     })?;
     Ok(name)
@@ -318,7 +321,7 @@ body = { kind = "daily" }
     }
 
     #[test]
-    fn an_sqs_queue_takes_attributes_beside_settings() {
+    fn an_sqs_queue_accepts_both_attributes_and_settings() {
         let text = "[[queues.sqs]]\nqueue = 'q.fifo'\nVisibilityTimeout = 60\nContentBasedDeduplication = true\n\
             history = '1d'\nRedrivePolicy = { deadLetterTargetArn = 'dead.fifo', maxReceiveCount = 5 }";
         let project = read(text).expect("a project");
@@ -431,8 +434,11 @@ body = { kind = "daily" }
             ("[[schedules]]\nname = 's'\npaused = 1", 5, "s: paused"),
         ] {
             let error = read(format!("[[queues.consumers]]\nqueue = 'a'\n{last}")).expect_err(last);
-            let place = format!("p.toml: line {line}: ");
-            assert!(error.starts_with(&place) && error.contains(part), "{error}");
+            let position = format!("p.toml: line {line}: ");
+            assert!(
+                error.starts_with(&position) && error.contains(part),
+                "{error}"
+            );
         }
     }
 }

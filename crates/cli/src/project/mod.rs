@@ -71,7 +71,7 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     let (planned_queues, warnings) = queues::plan(&client, &project, dry_run)?;
     let planned_schedules = project.schedules.iter().map(|(name, entry)| {
         schedules::plan(&client, name, entry, &planned_queues, dry_run)
-            .map_err(|error| entry.origin.locate(&format!("schedule {name}"), error))
+            .map_err(|error| entry.location.locate(&format!("schedule {name}"), error))
     });
     let planned_schedules = planned_schedules.collect::<Result<Vec<_>, _>>()?;
     accept_loss(&warnings, &args.confirm)?;
@@ -115,7 +115,7 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     });
     // Also after a failure: the report has the only copy of new secrets.
     if args.common.json {
-        queues.sort_by(|one, other| one.name.cmp(&other.name));
+        queues.sort_by(|first, second| first.name.cmp(&second.name));
         let mut report = json!({
             "dry_run": dry_run,
             "queues": queues,

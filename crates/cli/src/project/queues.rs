@@ -60,7 +60,7 @@ fn plan_queue(
         .get(name)
         .map(|entry| entry.fields.clone())
         .unwrap_or_default();
-    let mut current = client.queue(name)?.map(file_form).unwrap_or_default();
+    let mut current = client.queue(name)?.map(to_file_form).unwrap_or_default();
     let mut step = Step::diff(name, desired.clone(), &current);
     if step.change == Change::None {
         return Ok((step, None));
@@ -68,10 +68,12 @@ fn plan_queue(
     let impact = preview(client, name, &proposed_change(project, &step)?, dry_run)?;
     // Only the cluster can compare header values, which it never returns.
     if impact.same_headers
-        && let Some(headers) = desired.get(CONSUMER).and_then(|it| it.get("headers"))
-        && let Some(known) = current.pointer_mut("/consumer/headers")
+        && let Some(headers) = desired
+            .get(CONSUMER)
+            .and_then(|consumer| consumer.get("headers"))
+        && let Some(current_headers) = current.pointer_mut("/consumer/headers")
     {
-        known.clone_from(headers);
+        current_headers.clone_from(headers);
         step = Step::diff(name, desired, &current);
     }
     step.discards = Some(impact.discards).filter(|count| *count > 0);
@@ -82,30 +84,30 @@ fn plan_queue(
 /// Adds the place in the file. A queue that is not declared there is located where it is named as a dead-letter queue.
 fn locate(project: &Project, name: &str, error: ClientError) -> Failure {
     if let Some(entry) = project.queues.get(name) {
-        return entry.origin.locate(&format!("queue {name}"), error);
+        return entry.location.locate(&format!("queue {name}"), error);
     }
     let key = "dead_letter_queue";
     match project
         .queues
         .values()
-        .find(|entry| entry.fields.get(key).is_some_and(|it| it == name))
+        .find(|entry| entry.fields.get(key).is_some_and(|value| value == name))
     {
         Some(entry) => error
             .failure
-            .context(format!("{}: {key} {name}", entry.origin.place(key))),
+            .context(format!("{}: {key} {name}", entry.location.position(key))),
         None => error.failure,
     }
 }
 
 /// A queue in the form of [`Project::queues`]; null for a plain tube.
-fn file_form(queue: Queue) -> Value {
+fn to_file_form(queue: Queue) -> Value {
     let mut settings = all_settings(&queue);
     if let Value::Object(fields) = &mut settings {
         let consumer = queue.consumer.unwrap_or_default();
-        let mut shown = json!(consumer);
+        let mut consumer_json = json!(consumer);
         if consumer.kind == ConsumerKind::Url {
-            shown["id_prefix"] = consumer.id_prefix.unwrap_or_default().into();
-            shown["headers"] = Value::Object(
+            consumer_json["id_prefix"] = consumer.id_prefix.unwrap_or_default().into();
+            consumer_json["headers"] = Value::Object(
                 consumer
                     .headers
                     .into_iter()
@@ -113,7 +115,7 @@ fn file_form(queue: Queue) -> Value {
                     .collect(),
             );
         }
-        fields.insert(CONSUMER.to_owned(), shown);
+        fields.insert(CONSUMER.to_owned(), consumer_json);
     }
     settings
 }
@@ -127,7 +129,7 @@ fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, Cli
         .unwrap_or_default();
     let concurrency = settings
         .get("concurrency")
-        .filter(|it| it.is_number())
+        .filter(|value| value.is_number())
         .cloned();
     // The conversion to an SQS queue changes the settings that a request omits.
     let sends_all = step.settings.contains_key("sqs");
@@ -156,7 +158,7 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
         match client.create_queue(&step.name, settings) {
             Ok(_) => is_set = true,
             // Another client has created it since the check.
-            Err(error) if error.is(Code::Conflict) => {}
+            Err(error) if error.has_code(Code::Conflict) => {}
             Err(error) => return Err(error.into_write_failure()),
         }
     }
@@ -180,7 +182,7 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
         let declared = project
             .queues
             .get(&step.name)
-            .and_then(|it| it.fields.get("concurrency"));
+            .and_then(|entry| entry.fields.get("concurrency"));
         if is_webhook && declared == Some(&Value::Null) {
             let settings = ChangedSettings {
                 concurrency: Some(None),

@@ -26,7 +26,7 @@ use crate::{
 
 /// A schedule with the URL of its own queue, for comparison with the file.
 #[derive(Serialize)]
-struct Current {
+struct CurrentSchedule {
     #[serde(flatten)]
     schedule: Schedule,
     url: Option<String>,
@@ -63,13 +63,13 @@ fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json:
 pub(super) fn plan(
     client: &Client,
     name: &str,
-    Entry { fields, origin }: &Entry,
+    Entry { fields, location }: &Entry,
     queues: &[Step],
     dry_run: bool,
 ) -> Result<(Step, Request<PutSchedule>), ClientError> {
     let path = ScheduleName(name.to_owned());
     let current = match client.call(&ShowSchedule::request(path.clone(), ())) {
-        Err(error) if error.is(Code::ScheduleNotFound) => None,
+        Err(error) if error.has_code(Code::ScheduleNotFound) => None,
         result => Some(result?.parse()?),
     };
     let merged = merge(fields, current.as_ref()).map_err(invalid_response)?;
@@ -82,7 +82,7 @@ pub(super) fn plan(
             for warning in &schedule.warnings {
                 notice(&format!(
                     "warning: {}: schedule {name}: {warning}",
-                    origin.place("cron")
+                    location.position("cron")
                 ));
             }
             let normalized = to_value(schedule).map_err(invalid_response)?;
@@ -96,35 +96,37 @@ pub(super) fn plan(
             }
         }
         // The file may create the queue; `check_target` decides.
-        Err(error) if error.is(Code::QueueNotFound) => {}
+        Err(error) if error.has_code(Code::QueueNotFound) => {}
         // A one-time schedule may stay in the file after its time has passed.
-        Err(error) if error.is(Code::BadSchedule) && error.field() == Some("at") => {
+        Err(error) if error.has_code(Code::BadSchedule) && error.field() == Some("at") => {
             let mut step = Step::diff(name, Map::new(), &json!({}));
             let reason = "its time is in the past";
             step.skipped = Some(reason);
             // A schedule that has had its run needs no attention.
-            if current.is_none_or(|it| it.at.is_none() || it.paused || !it.next.is_empty()) {
+            if current.is_none_or(|existing| {
+                existing.at.is_none() || existing.paused || !existing.next.is_empty()
+            }) {
                 notice(&format!(
                     "warning: {}: schedule {name} is not applied: {reason} (at)",
-                    origin.place("at")
+                    location.position("at")
                 ));
             }
             return Ok((step, request));
         }
         Err(error) => return Err(error),
     }
-    let own_queue = format!("{SCHEDULE_QUEUE_PREFIX}{name}");
+    let webhook_queue = format!("{SCHEDULE_QUEUE_PREFIX}{name}");
     let url = match current.is_some() && request.body.url.is_some() {
         true => client
-            .queue(&own_queue)?
+            .queue(&webhook_queue)?
             .and_then(|queue| queue.consumer)
-            .map(|it| it.url),
+            .map(|existing| existing.url),
         false => None,
     };
-    let current = current.map(|schedule| Current { schedule, url });
+    let current = current.map(|schedule| CurrentSchedule { schedule, url });
     let step = Step::diff(name, desired, &to_value(current).map_err(invalid_response)?);
     if step.change != Change::None {
-        check_target(client, &own_queue, &request.body, queues, dry_run)?;
+        check_target(client, &webhook_queue, &request.body, queues, dry_run)?;
     }
     Ok((step, request))
 }
@@ -132,7 +134,7 @@ pub(super) fn plan(
 /// Checks that the schedule's URL is allowed, or that its queue exists once `queues` are applied.
 fn check_target(
     client: &Client,
-    own_queue: &str,
+    webhook_queue: &str,
     schedule: &NewSchedule,
     queues: &[Step],
     dry_run: bool,
@@ -146,7 +148,7 @@ fn check_target(
             }),
             ..ProposedChange::default()
         };
-        preview(client, own_queue, &change, dry_run)?;
+        preview(client, webhook_queue, &change, dry_run)?;
     }
     if let Some(queue) = &schedule.queue
         && queues.iter().all(|step| step.name != *queue)

@@ -21,7 +21,7 @@ pub(super) struct Source<'a> {
 
 /// Where a queue or schedule is declared.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Origin {
+pub(super) struct Location {
     path: String,
     line: usize,
     /// The line of each key.
@@ -32,12 +32,12 @@ pub(super) struct Origin {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Entry {
     pub(super) fields: Map<String, Value>,
-    pub(super) origin: Origin,
+    pub(super) location: Location,
 }
 
 impl<'a> Source<'a> {
     pub(super) fn new(path: &'a str, text: &'a str) -> Self {
-        let line_ends = text.match_indices('\n').map(|(at, _)| at).collect();
+        let line_ends = text.match_indices('\n').map(|(offset, _)| offset).collect();
         Self {
             path,
             text,
@@ -74,12 +74,12 @@ impl<'a> Source<'a> {
     }
 
     /// `project.toml: line 7`
-    pub(super) fn place(&self, offset: usize) -> String {
+    pub(super) fn position(&self, offset: usize) -> String {
         format!("{}: line {}", self.path, self.line(offset))
     }
 
     pub(super) fn invalid(&self, offset: usize, reason: impl Display) -> Failure {
-        Failure::new(Exit::Usage, format!("{}: {reason}", self.place(offset)))
+        Failure::new(Exit::Usage, format!("{}: {reason}", self.position(offset)))
     }
 
     pub(super) fn table<'v, 'i>(
@@ -105,14 +105,14 @@ impl<'a> Source<'a> {
         })?;
         let entries = array.iter().map(|item| {
             let mut entry = Entry::default();
-            entry.origin.path = self.path.to_owned();
-            entry.origin.line = self.line(item.span().start);
+            entry.location.path = self.path.to_owned();
+            entry.location.line = self.line(item.span().start);
             for (key, value) in self.table(&format!("each item of {name}"), item)? {
                 let (offset, key) = (key.span().start, key.get_ref().to_string());
-                let value = json(value.get_ref()).ok_or_else(|| {
+                let value = to_json(value.get_ref()).ok_or_else(|| {
                     self.invalid(offset, format!("{key}: a number is out of range"))
                 })?;
-                entry.origin.keys.insert(key.clone(), self.line(offset));
+                entry.location.keys.insert(key.clone(), self.line(offset));
                 entry.fields.insert(key, value);
             }
             Ok(entry)
@@ -122,7 +122,7 @@ impl<'a> Source<'a> {
 }
 
 /// Datetimes become strings. `None` for a number that JSON or TOML cannot represent.
-fn json(value: &DeValue<'_>) -> Option<Value> {
+fn to_json(value: &DeValue<'_>) -> Option<Value> {
     Some(match value {
         DeValue::String(text) => text.to_string().into(),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
@@ -134,27 +134,27 @@ fn json(value: &DeValue<'_>) -> Option<Value> {
         DeValue::Array(items) => Value::Array(
             items
                 .iter()
-                .map(|item| json(item.get_ref()))
+                .map(|item| to_json(item.get_ref()))
                 .collect::<Option<_>>()?,
         ),
         DeValue::Table(table) => {
             let fields = table
                 .iter()
-                .map(|(key, value)| Some((key.get_ref().to_string(), json(value.get_ref())?)));
+                .map(|(key, value)| Some((key.get_ref().to_string(), to_json(value.get_ref())?)));
             Value::Object(fields.collect::<Option<_>>()?)
         }
     })
 }
 
-impl Origin {
+impl Location {
     /// The file and the line of `key`, or of the table if it has no such key. `rate.starts` counts as `rate`.
-    pub(super) fn place(&self, key: &str) -> String {
+    pub(super) fn position(&self, key: &str) -> String {
         let mut lines = key.split('.').filter_map(|part| self.keys.get(part));
         format!("{}: line {}", self.path, lines.next().unwrap_or(&self.line))
     }
 
     pub(super) fn invalid(&self, key: &str, reason: impl Display) -> Failure {
-        Failure::new(Exit::Usage, format!("{}: {reason}", self.place(key)))
+        Failure::new(Exit::Usage, format!("{}: {reason}", self.position(key)))
     }
 
     /// Prefixes a refusal with the place of its field and with `subject`.
@@ -162,13 +162,13 @@ impl Origin {
         if error.code().is_none() || error.is_transient() {
             return error.failure;
         }
-        let place = match error.field() {
+        let prefix = match error.field() {
             Some(key) if !error.failure.message.contains(key) => {
-                format!("{}: {subject}: {key}", self.place(key))
+                format!("{}: {subject}: {key}", self.position(key))
             }
-            key => format!("{}: {subject}", self.place(key.unwrap_or_default())),
+            key => format!("{}: {subject}", self.position(key.unwrap_or_default())),
         };
-        error.failure.context(place)
+        error.failure.context(prefix)
     }
 }
 
@@ -178,9 +178,9 @@ impl Entry {
         match self.fields.remove(key) {
             Some(Value::String(name)) if !name.is_empty() => Ok(name),
             Some(_) => Err(self
-                .origin
+                .location
                 .invalid(key, format!("{key} must be a string and not empty"))),
-            None => Err(self.origin.invalid(key, format!("missing key `{key}`"))),
+            None => Err(self.location.invalid(key, format!("missing key `{key}`"))),
         }
     }
 
@@ -191,26 +191,26 @@ impl Entry {
         };
         if self.fields.insert(name.to_owned(), value).is_some() {
             return Err(self
-                .origin
+                .location
                 .invalid(alias, format!("{alias} and {name} are the same setting")));
         }
-        if let Some(line) = self.origin.keys.remove(alias) {
-            self.origin.keys.insert(name.to_owned(), line);
+        if let Some(line) = self.location.keys.remove(alias) {
+            self.location.keys.insert(name.to_owned(), line);
         }
         Ok(())
     }
 
-    pub(super) fn check_keys(&self, section: &str, known: &[&str]) -> Result<(), Failure> {
+    pub(super) fn check_keys(&self, section: &str, known_keys: &[&str]) -> Result<(), Failure> {
         match self
             .fields
             .keys()
-            .find(|key| !known.contains(&key.as_str()))
+            .find(|key| !known_keys.contains(&key.as_str()))
         {
-            Some(key) => Err(self.origin.invalid(
+            Some(key) => Err(self.location.invalid(
                 key,
                 format!(
                     "unknown key {key:?} in [[{section}]]; expected one of {}",
-                    known.join(", ")
+                    known_keys.join(", ")
                 ),
             )),
             None => Ok(()),

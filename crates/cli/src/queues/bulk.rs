@@ -13,11 +13,11 @@ use trellis_api::{
     routes::{ActOnMessages, ListDeadLetters, ListMessages, SelectMessages, ShowMessage},
     search::{DeadLetterQuery, Filter, MessageQuery},
 };
-use trellis_types::{TubeName, limits::ACTED_ON_MAX};
+use trellis_types::{TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
     args::{FilterArgs, SubsetArgs},
-    messages::table,
+    messages::message_table,
 };
 use crate::{
     args::CommonArgs,
@@ -37,7 +37,7 @@ pub(crate) struct BulkAction<'a> {
     prefix: &'static str,
     suffix: &'a str,
     /// `deleted: 3 messages`
-    done: &'static str,
+    past_tense: &'static str,
 }
 
 /// `trellis queues retry`
@@ -46,7 +46,7 @@ pub(crate) const RETRY: BulkAction = BulkAction {
     target: None,
     prefix: "retry",
     suffix: "",
-    done: "retried",
+    past_tense: "retried",
 };
 
 /// `trellis queues redrive`
@@ -55,7 +55,7 @@ pub(crate) const REDRIVE: BulkAction = BulkAction {
     target: None,
     prefix: "return",
     suffix: " to their source queues",
-    done: "returned",
+    past_tense: "returned",
 };
 
 /// `trellis queues purge`
@@ -64,7 +64,7 @@ pub(crate) const PURGE: BulkAction = BulkAction {
     target: None,
     prefix: "delete",
     suffix: "",
-    done: "deleted",
+    past_tense: "deleted",
 };
 
 /// `trellis queues purge` and `trellis tubes clear`
@@ -75,7 +75,7 @@ pub fn purge(
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
-    PURGE.apply(queue, ids, select(filter)?, confirm, common)
+    PURGE.apply(queue, ids, selection_for(filter)?, confirm, common)
 }
 
 /// `trellis queues move`
@@ -94,7 +94,7 @@ pub(super) fn move_to(
     match common.connect()?.queue(target) {
         Ok(None) => return Err(ClientError::from(Problem::no_queue(target)).into()),
         // A token may send to a queue that it cannot read.
-        Err(error) if !error.is(Code::NotAllowed) => return Err(error.into()),
+        Err(error) if !error.has_code(Code::NotAllowed) => return Err(error.into()),
         _ => {}
     }
     let action = BulkAction {
@@ -102,12 +102,12 @@ pub(super) fn move_to(
         target: Some(target),
         prefix: "move",
         suffix: &format!(" to {target}"),
-        done: "moved",
+        past_tense: "moved",
     };
-    action.apply(queue, ids, select(filter)?, confirm, common)
+    action.apply(queue, ids, selection_for(filter)?, confirm, common)
 }
 
-fn select(filter: &FilterArgs) -> Result<NewSelection, Failure> {
+fn selection_for(filter: &FilterArgs) -> Result<NewSelection, Failure> {
     let (state, filter) = (filter.state(), filter.conditions()?);
     Ok(NewSelection {
         state,
@@ -117,7 +117,7 @@ fn select(filter: &FilterArgs) -> Result<NewSelection, Failure> {
 }
 
 /// The error of an action that takes several requests.
-fn stopped(error: ClientError, done: u64, total: u64) -> Failure {
+fn partial_failure(error: ClientError, done: u64, total: u64) -> Failure {
     match done > 0 || error.is_uncertain() {
         true => error.failure.context(format!(
             "stopped after at least {done} of {}",
@@ -169,11 +169,11 @@ impl BulkAction<'_> {
             return Ok(());
         }
         let mut done = 0;
-        for ids in ids.chunks(ACTED_ON_MAX) {
+        for ids in ids.chunks(BULK_MESSAGES_MAX) {
             let request = ActOnMessages::request(name.clone(), self.body(Some(ids.to_vec()), None));
             let progress = client
                 .call(&request)
-                .map_err(|error| stopped(error, done, total))?;
+                .map_err(|error| partial_failure(error, done, total))?;
             done += progress.parse()?.done;
         }
         self.report(done, total, common);
@@ -215,10 +215,16 @@ impl BulkAction<'_> {
                         .call(&ListMessages::request(name.clone(), ()).with_query(query.clone()))?,
                 }
                 .parse()?;
-                for message in page.messages.into_iter().filter(|it| self.applies_to(it)) {
+                for message in page
+                    .messages
+                    .into_iter()
+                    .filter(|item| self.applies_to(item))
+                {
                     has_keys |= self.verb == Verb::Redrive && message.key.is_some();
-                    let died = message.died.and_then(|it| it.at.parse::<Timestamp>().ok());
-                    found.push((died, parse_id("id", &message.id).ok(), message.id));
+                    let died_at = message
+                        .died
+                        .and_then(|item| item.at.parse::<Timestamp>().ok());
+                    found.push((died_at, parse_id("id", &message.id).ok(), message.id));
                 }
                 query.cursor = page.next;
                 if query.cursor.is_none() {
@@ -283,8 +289,11 @@ impl BulkAction<'_> {
 
     /// Shows which of the named messages the action would change. Only reads.
     fn preview(self, queue: &str, ids: &[String], common: &CommonArgs) -> Result<(), Failure> {
-        if ids.len() > ACTED_ON_MAX {
-            let reason = format!("{} ids were given; the limit is {ACTED_ON_MAX}", ids.len());
+        if ids.len() > BULK_MESSAGES_MAX {
+            let reason = format!(
+                "{} ids were given; the limit is {BULK_MESSAGES_MAX}",
+                ids.len()
+            );
             return Err(Failure::new(Exit::Failed, reason));
         }
         let client = common.connect()?;
@@ -292,7 +301,7 @@ impl BulkAction<'_> {
         for id in ids {
             let request = ShowMessage::request((queue_name(queue)?, id.clone()), ());
             let message = match client.call(&request) {
-                Err(error) if error.is(Code::MessageNotFound) => continue,
+                Err(error) if error.has_code(Code::MessageNotFound) => continue,
                 result => result?.parse()?,
             };
             if self.applies_to(&message) && affected.iter().all(|other| other.id != message.id) {
@@ -308,7 +317,7 @@ impl BulkAction<'_> {
         );
         print(&match common.json {
             true => format!("{}\n", json!({ "count": count })),
-            false => format!("would {description}\n{}", table(&affected)),
+            false => format!("would {description}\n{}", message_table(&affected)),
         });
         Ok(())
     }
@@ -353,14 +362,14 @@ impl BulkAction<'_> {
             return Ok(());
         }
         if !confirmed(&description, confirm)? {
-            print(&table(&sample));
+            print(&message_table(&sample));
             return Ok(());
         }
         let mut done = 0;
         loop {
             let body = self.body(None, Some(selection.clone()));
             let progress = client.call(&ActOnMessages::request(name.clone(), body));
-            let progress = progress.map_err(|error| stopped(error, done, count))?;
+            let progress = progress.map_err(|error| partial_failure(error, done, count))?;
             let progress = progress.parse()?;
             done += progress.done;
             match progress.selection {
@@ -376,13 +385,13 @@ impl BulkAction<'_> {
     }
 
     fn report(self, done: u64, total: u64, common: &CommonArgs) {
-        let left = match total.saturating_sub(done) {
+        let skipped = match total.saturating_sub(done) {
             0 => String::new(),
-            left => format!("; {left} skipped (changed in the meantime or not eligible)"),
+            skipped => format!("; {skipped} skipped (changed in the meantime or not eligible)"),
         };
         print(&match common.json {
             true => format!("{}\n", json!({ "done": done })),
-            false => format!("{}: {}{left}\n", self.done, message_count(done)),
+            false => format!("{}: {}{skipped}\n", self.past_tense, message_count(done)),
         });
     }
 }

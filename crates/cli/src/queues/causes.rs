@@ -13,7 +13,7 @@ use crate::{
     args::CommonArgs,
     client::queue_name,
     exit::Failure,
-    output::{message_count, one_line, table::aligned},
+    output::{message_count, one_line, table::align_columns},
 };
 
 pub(super) fn list(queue: &str, state: MessageState, common: &CommonArgs) -> Result<(), Failure> {
@@ -24,8 +24,8 @@ pub(super) fn list(queue: &str, state: MessageState, common: &CommonArgs) -> Res
             return format!("{queue} has no messages in this state; for a dead-letter queue, pass --state ready\n");
         }
         let header = ["count", "example", "cause"].map(str::to_owned);
-        let rows = found.causes.into_iter().map(|it| [it.count.to_string(), it.example_id, one_line(&it.cause)]);
-        let mut text = aligned(&once(header).chain(rows).collect::<Vec<_>>());
+        let rows = found.causes.into_iter().map(|cause| [cause.count.to_string(), cause.example_id, one_line(&cause.cause)]);
+        let mut text = align_columns(&once(header).chain(rows).collect::<Vec<_>>());
         if found.other > 0 {
             text += &format!("{} with other causes\n", message_count(found.other));
         }

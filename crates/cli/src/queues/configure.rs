@@ -89,10 +89,10 @@ struct Plan<'a> {
     only_new: bool,
     /// The dead-letter queue, if it has to be created.
     dead_letter_queue: Option<&'a str>,
-    queues: Vec<Planned>,
+    queues: Vec<PlannedQueue>,
 }
 
-struct Planned {
+struct PlannedQueue {
     name: String,
     /// The current settings; null if it is not a queue yet.
     before: Value,
@@ -127,11 +127,11 @@ impl<'a> Plan<'a> {
                 .map(all_settings)
                 .unwrap_or_default();
             if only_new && !before.is_null() {
-                return Err(exists(name));
+                return Err(already_exists_error(name));
             }
             let impact = preview(client, name, &change, dry_run)?;
             planned.insert(name.clone(), change.settings.dead_letter_queue.clone());
-            queues.push(Planned {
+            queues.push(PlannedQueue {
                 name: name.clone(),
                 before,
                 impact,
@@ -157,14 +157,14 @@ impl<'a> Plan<'a> {
             .flat_map(|queue| queue.impact.warnings(&queue.name));
         accept_loss(&warnings.collect::<Vec<_>>(), confirm)?;
         if confirm.dry_run {
-            self.show(common);
+            self.print_dry_run(common);
             return Ok(());
         }
         let mut unused = self.create_dead_letter_queue()?;
         for (done, queue) in self.queues.iter().enumerate() {
             let response = self
                 .write(queue)
-                .map_err(|error| self.failed(error, done, unused))?;
+                .map_err(|error| self.on_write_failed(error, done, unused))?;
             let created = unused.take();
             if common.json {
                 response.print();
@@ -186,7 +186,7 @@ impl<'a> Plan<'a> {
     }
 
     /// The output of a dry run.
-    fn show(&self, common: &CommonArgs) {
+    fn print_dry_run(&self, common: &CommonArgs) {
         if let Some(name) = self.dead_letter_queue
             && !common.json
         {
@@ -214,7 +214,7 @@ impl<'a> Plan<'a> {
     }
 
     /// `created: max_retries 5`, `changed: max_retries 3 -> 5` or `unchanged`.
-    fn describe(&self, queue: &Planned, after: &Value) -> String {
+    fn describe(&self, queue: &PlannedQueue, after: &Value) -> String {
         let (requested, is_new) = (json!(self.changes), queue.before.is_null());
         let before = &queue.before;
         let mut changes = Vec::new();
@@ -257,16 +257,16 @@ impl<'a> Plan<'a> {
         };
         match self.client.create_queue(name, settings) {
             Ok(_) => Ok(Some(name)),
-            Err(error) if error.is(Code::Conflict) => Ok(None),
+            Err(error) if error.has_code(Code::Conflict) => Ok(None),
             Err(error) => Err(error.into_write_failure().context(name)),
         }
     }
 
-    fn write(&self, queue: &Planned) -> Result<Response<Queue>, ClientError> {
+    fn write(&self, queue: &PlannedQueue) -> Result<Response<Queue>, ClientError> {
         if queue.before.is_null() {
             match self.client.create_queue(&queue.name, self.changes.clone()) {
                 // Another client has created it since the check.
-                Err(error) if error.is(Code::Conflict) && !self.only_new => {}
+                Err(error) if error.has_code(Code::Conflict) && !self.only_new => {}
                 created => return created,
             }
         }
@@ -277,10 +277,10 @@ impl<'a> Plan<'a> {
     }
 
     /// Handles a write that failed after the checks passed: removes an `unused` dead-letter queue and says what remains.
-    fn failed(&self, error: ClientError, done: usize, unused: Option<&str>) -> Failure {
+    fn on_write_failed(&self, error: ClientError, done: usize, unused: Option<&str>) -> Failure {
         let name = &self.queues[done].name;
-        let mut failure = match error.is(Code::Conflict) && self.only_new {
-            true => exists(name),
+        let mut failure = match error.has_code(Code::Conflict) && self.only_new {
+            true => already_exists_error(name),
             false => error.into_write_failure().context(name),
         };
         // Safe even if the write took effect: the cluster does not delete a queue that is in use or has messages.
@@ -300,7 +300,7 @@ impl<'a> Plan<'a> {
     }
 }
 
-fn exists(queue: &str) -> Failure {
+fn already_exists_error(queue: &str) -> Failure {
     Failure::new(
         Exit::Failed,
         format!("queue {queue} already exists: change it with `trellis queues set`"),
@@ -310,7 +310,8 @@ fn exists(queue: &str) -> Failure {
 fn missing_dead_letter_queue(error: ClientError, settings: &SettingsArgs) -> Failure {
     match &settings.dead_letter_queue {
         Some(name)
-            if error.field() == Some("dead_letter_queue") && error.is(Code::QueueNotFound) =>
+            if error.field() == Some("dead_letter_queue")
+                && error.has_code(Code::QueueNotFound) =>
         {
             let reason = format!(
                 "the dead-letter queue {name} does not exist: pass --create-dead-letter-queue to create it"

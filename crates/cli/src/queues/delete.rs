@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// How often a deletion with `--yes` restarts because new messages arrived.
-const RETRIES: u64 = 5;
+const RETRIES_MAX: u64 = 5;
 
 pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Result<(), Failure> {
     let (client, name) = (args.connect()?, queue_name(name)?);
@@ -50,7 +50,7 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
             .map(|_| 0)
             .map_err(ClientError::into_write_failure)?,
         Some(selection) => {
-            let retries = if confirm.yes { RETRIES } else { 0 };
+            let retries = if confirm.yes { RETRIES_MAX } else { 0 };
             delete_with_messages(&client, &name, selection, messages, retries)?
         }
     };
@@ -114,7 +114,7 @@ fn delete_with_messages(
             }
         };
         // `not_empty` means that a message arrived after the selection.
-        if !error.is(Code::NotEmpty) || retries == 0 {
+        if !error.has_code(Code::NotEmpty) || retries == 0 {
             return Err(error.into_write_failure());
         }
         retries -= 1;

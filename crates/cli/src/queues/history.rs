@@ -17,18 +17,20 @@ use trellis_api::{
 
 use super::{
     args::{SearchArgs, parse_labels},
-    messages::{body_line, format_exit, table},
-    workers::describe,
+    messages::{body_line, format_exit, message_table},
+    workers::describe_worker,
 };
 use crate::{
     args::CommonArgs,
     client::{ClientError, queue_name},
     exit::Failure,
-    output::{message_count, milliseconds, one_line, print, table::aligned, value_text},
+    output::{
+        format_milliseconds, message_count, one_line, print, table::align_columns, value_text,
+    },
 };
 
 /// After this time, a search prints what it has and a cursor.
-const SEARCH_TIME: Duration = Duration::from_secs(20);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether the argument of `queues show` is a message. The name of an existing queue takes precedence.
 pub(super) fn is_message(name: &str, common: &CommonArgs) -> Result<bool, Failure> {
@@ -36,7 +38,7 @@ pub(super) fn is_message(name: &str, common: &CommonArgs) -> Result<bool, Failur
         return Ok(false);
     }
     match common.connect()?.queue(name) {
-        Err(error) if error.is(Code::NotAllowed) => Ok(true),
+        Err(error) if error.has_code(Code::NotAllowed) => Ok(true),
         found => Ok(found?.is_none()),
     }
 }
@@ -50,11 +52,11 @@ pub(super) fn show(id: &str, common: &CommonArgs) -> Result<(), Failure> {
 fn format_timeline(timeline: Timeline) -> String {
     let mut text = format!("{}\n", timeline.summary);
     let mut rows = Vec::new();
-    let event = |at: &str, what: String, queue: &str| {
+    let event = |at: &str, description: String, queue: &str| {
         let none = String::new;
         [
             at.to_owned(),
-            what,
+            description,
             queue.to_owned(),
             none(),
             none(),
@@ -90,14 +92,22 @@ fn format_timeline(timeline: Timeline) -> String {
     if let Some(message) = &timeline.message
         && let Some(since) = &message.held_since
     {
-        let what = format!("attempt {}: running", message.attempt);
-        let mut row = event(since, what, message.queue.as_deref().unwrap_or_default());
-        row[4] = message.worker.as_ref().map(describe).unwrap_or_default();
+        let description = format!("attempt {}: running", message.attempt);
+        let mut row = event(
+            since,
+            description,
+            message.queue.as_deref().unwrap_or_default(),
+        );
+        row[4] = message
+            .worker
+            .as_ref()
+            .map(describe_worker)
+            .unwrap_or_default();
         rows.push(row);
     }
     if !rows.is_empty() {
         let header = ["time", "event", "queue", "took", "worker", "result"].map(str::to_owned);
-        text += &aligned(&once(header).chain(rows).collect::<Vec<_>>());
+        text += &align_columns(&once(header).chain(rows).collect::<Vec<_>>());
     }
     match timeline.missing_attempts {
         0 => text,
@@ -116,8 +126,12 @@ fn attempt_row(attempt: &Attempt) -> [String; 6] {
         attempt.started_at.clone(),
         format!("attempt {}: {outcome}", attempt.number),
         attempt.queue.clone(),
-        milliseconds(attempt.duration_ms),
-        attempt.worker.as_ref().map(describe).unwrap_or_default(),
+        format_milliseconds(attempt.duration_ms),
+        attempt
+            .worker
+            .as_ref()
+            .map(describe_worker)
+            .unwrap_or_default(),
         result,
     ]
 }
@@ -132,7 +146,8 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
         text: args.text.clone(),
         only_finished: state == Some("finished"),
         list: MessageQuery {
-            state: state.and_then(|it| serde_json::from_value(it.replace('-', "_").into()).ok()),
+            state: state
+                .and_then(|name| serde_json::from_value(name.replace('-', "_").into()).ok()),
             filter: Filter {
                 key: args.key.clone(),
                 labels: parse_labels(&args.labels)?,
@@ -142,7 +157,7 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
             ..MessageQuery::default()
         },
     };
-    let (limit, deadline) = (args.page.limit as usize, Instant::now() + SEARCH_TIME);
+    let (limit, deadline) = (args.page.limit as usize, Instant::now() + SEARCH_TIMEOUT);
     let (mut messages, mut examined, mut without_body) = (Vec::new(), 0, 0);
     let results = loop {
         query.list.limit = Some(limit - messages.len());
@@ -169,7 +184,7 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
     let mut text = match (&results.messages[..], &results.next) {
         ([], None) => "no matching messages\n".to_owned(),
         ([], Some(_)) => format!("no matching messages among the first {examined}\n"),
-        (messages, _) => table(messages),
+        (messages, _) => message_table(messages),
     };
     if without_body > 0 {
         let count = message_count(without_body as u64);

@@ -18,7 +18,7 @@ const WAIT: Duration = Duration::from_millis(100);
 const BLOCK_BYTES_MAX: usize = 256 << 20;
 const CHUNK_BYTES: usize = 64 << 10;
 
-pub(super) struct Input {
+pub(super) struct StdinBlocks {
     chunks: Receiver<io::Result<Vec<u8>>>,
     pending: Vec<u8>,
     is_file: bool,
@@ -26,7 +26,7 @@ pub(super) struct Input {
     pub(super) has_ended: bool,
 }
 
-impl Input {
+impl StdinBlocks {
     pub(super) fn stdin() -> Self {
         let (sender, chunks) = sync_channel(16);
         thread::spawn(move || {
@@ -57,20 +57,23 @@ impl Input {
         let mut started = None;
         loop {
             // UTF-16 cannot be split at a line-feed byte.
-            let is_whole =
+            let reads_to_end =
                 self.is_file || matches!(self.pending[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
-            let left = self
+            let remaining = self
                 .wait
-                .saturating_sub(started.map_or(Duration::ZERO, |at: Instant| at.elapsed()));
-            if !is_whole && (left.is_zero() || self.pending.len() >= BLOCK_BYTES_MAX) {
+                .saturating_sub(started.map_or(Duration::ZERO, |start: Instant| start.elapsed()));
+            if !reads_to_end && (remaining.is_zero() || self.pending.len() >= BLOCK_BYTES_MAX) {
                 break;
             }
-            match self.chunks.recv_timeout(if is_whole { WAIT } else { left }) {
+            match self
+                .chunks
+                .recv_timeout(if reads_to_end { WAIT } else { remaining })
+            {
                 Ok(chunk) => {
                     self.pending.extend(chunk?);
                     started.get_or_insert_with(Instant::now);
                 }
-                Err(RecvTimeoutError::Timeout) if is_whole => {}
+                Err(RecvTimeoutError::Timeout) if reads_to_end => {}
                 Err(RecvTimeoutError::Timeout) => break,
                 Err(RecvTimeoutError::Disconnected) => {
                     self.has_ended = true;

@@ -17,7 +17,7 @@ use crate::{
     args::CommonArgs,
     client::queue_name,
     exit::Failure,
-    output::{duration, one_line, print, table::aligned, value_text},
+    output::{format_duration, one_line, print, table::align_columns, value_text},
 };
 
 /// The number of characters of a body that a table shows.
@@ -41,7 +41,7 @@ pub fn list(
         response.print();
         return Ok(());
     }
-    if let Some(text) = format_page(&response.parse()?, table) {
+    if let Some(text) = format_page(&response.parse()?, message_table) {
         print(&text);
         return Ok(());
     }
@@ -73,7 +73,7 @@ pub(super) fn dead_letters(
     let request =
         ListDeadLetters::request(queue_name(queue)?, ()).with_query(DeadLetterQuery(query));
     common.print(&client.call(&request)?, |page| {
-        format_page(&page, dead_table)
+        format_page(&page, dead_letter_table)
             .unwrap_or_else(|| format!("{queue} has no {matching}dead letters\n"))
     })
 }
@@ -122,7 +122,7 @@ fn format_state(message: &Message) -> String {
     let state = message.state.map(|state| value_text(&json!(state)));
     let state = state.unwrap_or_default().replace('_', " ");
     match message.ready_in_ms.or(message.lease_ends_in_ms) {
-        Some(ms) => format!("{state}, {} left", duration(ms.div_ceil(1_000))),
+        Some(ms) => format!("{state}, {} left", format_duration(ms.div_ceil(1_000))),
         None => state,
     }
 }
@@ -134,7 +134,7 @@ fn last_error(message: &Message) -> String {
     }
 }
 
-pub(super) fn table(messages: &[Message]) -> String {
+pub(super) fn message_table(messages: &[Message]) -> String {
     let header = [
         "id",
         "state",
@@ -156,10 +156,10 @@ pub(super) fn table(messages: &[Message]) -> String {
             excerpt(message),
         ]
     });
-    aligned(&once(header).chain(rows).collect::<Vec<_>>())
+    align_columns(&once(header).chain(rows).collect::<Vec<_>>())
 }
 
-fn dead_table(messages: &[Message]) -> String {
+fn dead_letter_table(messages: &[Message]) -> String {
     let header = ["id", "died", "reason", "failures", "last error", "body"].map(str::to_owned);
     let rows = messages.iter().map(|message| {
         let (at, reason, failures) = match &message.died {
@@ -180,7 +180,7 @@ fn dead_table(messages: &[Message]) -> String {
             excerpt(message),
         ]
     });
-    aligned(&once(header).chain(rows).collect::<Vec<_>>())
+    align_columns(&once(header).chain(rows).collect::<Vec<_>>())
 }
 
 pub(super) fn format_exit(exit: &Exit) -> String {
@@ -229,7 +229,7 @@ mod tests {
         let dead: Vec<&RawValue> = from_str(dead).expect("an array");
         let dead: Vec<_> = dead.iter().map(|json| message(json.get())).collect();
         assert_eq!(
-            dead_table(&dead),
+            dead_letter_table(&dead),
             "id     died                  reason    failures  last error  body\n\
              msg_4  2027-01-04T10:00:00Z  attempts  3         smtp        1\n\
              msg_5  -                     buried    0         -           2\n"

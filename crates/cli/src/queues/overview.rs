@@ -17,7 +17,7 @@ use crate::{
     exit::{Exit, Failure},
     output::{
         consumer::describe_consumer,
-        duration, milliseconds, one_line, print,
+        format_duration, format_milliseconds, one_line, print,
         table::{QueueRow, queue_table},
     },
 };
@@ -50,7 +50,7 @@ fn read_pages<T: DeserializeOwned>(client: &Client, prefix: &str) -> Result<Vec<
 }
 
 /// The existing tubes and queues that match `PREFIX*`, or the given name if it is not a pattern.
-fn expand(client: &Client, pattern: &str) -> Result<Vec<String>, Failure> {
+fn expand_pattern(client: &Client, pattern: &str) -> Result<Vec<String>, Failure> {
     let Some(prefix) = pattern.strip_suffix('*') else {
         return Ok(vec![pattern.to_owned()]);
     };
@@ -79,7 +79,12 @@ pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
     }
     let mut queues = all_queues(&client, prefix)?;
     queues.retain(|queue| queue.managed);
-    queues.sort_by_key(|queue| !queue.status.as_ref().is_some_and(|it| it.needs_attention));
+    queues.sort_by_key(|queue| {
+        !queue
+            .status
+            .as_ref()
+            .is_some_and(|status| status.needs_attention)
+    });
     let rows = queues.iter().map(|queue| QueueRow {
         name: &queue.name,
         counts: [
@@ -168,7 +173,10 @@ fn format_stats(stats: Stats) -> String {
     }
     for (name, times) in [("wait", stats.wait), ("run", stats.run)] {
         text.extend(times.map(|times| {
-            let (p50, p95) = (milliseconds(times.p50_ms), milliseconds(times.p95_ms));
+            let (p50, p95) = (
+                format_milliseconds(times.p50_ms),
+                format_milliseconds(times.p95_ms),
+            );
             format!(
                 "{name} time: p50 {p50}, p95 {p95} ({} in the last 5 to 10 minutes)\n",
                 times.count
@@ -201,10 +209,10 @@ fn format_stats(stats: Stats) -> String {
 pub(super) fn pause(pattern: &str, for_s: Option<u32>, args: &ApiArgs) -> Result<(), Failure> {
     let client = args.connect()?;
     let end = match for_s {
-        Some(seconds) => format!("for {}", duration(seconds.into())),
+        Some(seconds) => format!("for {}", format_duration(seconds.into())),
         None => "until `trellis queues resume`".to_owned(),
     };
-    for queue in expand(&client, pattern)? {
+    for queue in expand_pattern(&client, pattern)? {
         client.call(&PauseQueue::request(queue_name(&queue)?, Pause { for_s }))?;
         print(&format!(
             "{queue} is paused {end}; messages can still be sent\n"
@@ -216,7 +224,7 @@ pub(super) fn pause(pattern: &str, for_s: Option<u32>, args: &ApiArgs) -> Result
 /// `trellis queues resume`
 pub(super) fn resume(pattern: &str, args: &ApiArgs) -> Result<(), Failure> {
     let client = args.connect()?;
-    for queue in expand(&client, pattern)? {
+    for queue in expand_pattern(&client, pattern)? {
         client.call(&ResumeQueue::request(queue_name(&queue)?, ()))?;
         print(&format!("{queue} is resumed\n"));
     }

@@ -16,12 +16,12 @@ use trellis_api::{
 };
 use trellis_types::{
     TubeName,
-    limits::{BATCH_OF_MESSAGES_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES_PER_COMMAND_MAX},
+    limits::{MESSAGE_BODY_BYTES_MAX, MESSAGES_PER_COMMAND_MAX, SEND_BATCH_BYTES_MAX},
 };
 
 use super::{
     args::{SendArgs, parse_labels},
-    input::Input,
+    input::StdinBlocks,
 };
 use crate::{
     client::{Client, ClientError, Response, queue_name},
@@ -44,7 +44,7 @@ struct Body<'a> {
 pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
     let mut sender = Sender::new(args)?;
     if args.lines {
-        return sender.stream(Input::stdin());
+        return sender.send_stream(StdinBlocks::stdin());
     }
     let mut bytes = args.message.clone().unwrap_or_default().into_bytes();
     if args.message.is_none() {
@@ -54,7 +54,7 @@ pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
             .map_err(invalid_input)?;
     }
     if args.raw {
-        return sender.one(Body {
+        return sender.send_one(Body {
             line: 1,
             bytes: &bytes,
             json: None,
@@ -65,7 +65,7 @@ pub(crate) fn send(args: &SendArgs) -> Result<(), Failure> {
         Failure::new(failure.exit, reason)
     };
     let text = decode(&bytes).map_err(invalid_input).map_err(hint)?;
-    sender.one(Body::json(&text, 1).map_err(hint)?)
+    sender.send_one(Body::json(&text, 1).map_err(hint)?)
 }
 
 fn invalid_input(reason: impl fmt::Display) -> Failure {
@@ -89,7 +89,7 @@ impl<'a> Body<'a> {
         Ok(Self {
             line,
             // Surrounding whitespace alone must not put a body over the limit.
-            bytes: if text.len() > MESSAGE_BYTES_MAX {
+            bytes: if text.len() > MESSAGE_BODY_BYTES_MAX {
                 text.trim()
             } else {
                 text
@@ -101,9 +101,10 @@ impl<'a> Body<'a> {
 
     fn check_size(self) -> Result<Self, Failure> {
         let bytes = self.bytes.len();
-        if bytes > MESSAGE_BYTES_MAX {
-            let reason =
-                format!("the body has {bytes} bytes; the limit is {MESSAGE_BYTES_MAX} (too_large)");
+        if bytes > MESSAGE_BODY_BYTES_MAX {
+            let reason = format!(
+                "the body has {bytes} bytes; the limit is {MESSAGE_BODY_BYTES_MAX} (too_large)"
+            );
             return Err(Failure::new(Exit::Failed, reason));
         }
         Ok(self)
@@ -111,7 +112,7 @@ impl<'a> Body<'a> {
 }
 
 /// Validates a block whose first line has the number `first`.
-fn lines(text: &str, first: usize) -> Result<Vec<Body<'_>>, Failure> {
+fn parse_lines(text: &str, first: usize) -> Result<Vec<Body<'_>>, Failure> {
     let lines = (first..)
         .zip(text.lines())
         .filter(|(_, text)| !text.trim().is_empty());
@@ -130,7 +131,7 @@ fn batch_len(bodies: &[Body<'_>]) -> usize {
         .take(MESSAGES_PER_COMMAND_MAX)
         .take_while(|body| {
             bytes += body.bytes.len();
-            bytes <= BATCH_OF_MESSAGES_BYTES_MAX
+            bytes <= SEND_BATCH_BYTES_MAX
         });
     fit.count().max(1)
 }
@@ -141,7 +142,7 @@ struct Sender<'a> {
     queue: TubeName,
     labels: BTreeMap<String, String>,
     /// Whether whitespace around JSON is kept, which needs a node that supports `body_base64`.
-    exact: bool,
+    keeps_whitespace: bool,
 }
 
 impl<'a> Sender<'a> {
@@ -152,16 +153,16 @@ impl<'a> Sender<'a> {
             client: args.common.connect()?,
             queue: queue_name(&args.queue)?,
             // A repeated request must be identical, whichever release sends or receives it.
-            exact: args.raw || args.idempotency_key.is_none(),
+            keeps_whitespace: args.raw || args.idempotency_key.is_none(),
         })
     }
 
-    fn one(&mut self, body: Body<'_>) -> Result<(), Failure> {
+    fn send_one(&mut self, body: Body<'_>) -> Result<(), Failure> {
         let response = self.post(&[body.check_size()?])?;
         self.args.common.print(&response, format_ids)
     }
 
-    fn stream(&mut self, mut input: Input) -> Result<(), Failure> {
+    fn send_stream(&mut self, mut input: StdinBlocks) -> Result<(), Failure> {
         let stop = interrupt_flag()?;
         let (mut sent, mut first) = (0, 1);
         while !input.has_ended {
@@ -178,8 +179,8 @@ impl<'a> Sender<'a> {
                 return Err(unsent(Failure::new(Exit::Temporary, "interrupted")));
             }
             let text = decode(&block).map_err(invalid_input).map_err(unsent)?;
-            let bodies = lines(&text, first).map_err(unsent)?;
-            self.lines(&bodies, sent, &stop)?;
+            let bodies = parse_lines(&text, first).map_err(unsent)?;
+            self.send_block(&bodies, sent, &stop)?;
             sent += bodies.len();
             first += text.lines().count();
         }
@@ -190,13 +191,13 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends a block in batches. An error accounts for every line, so that the user can send the rest.
-    fn lines(
+    fn send_block(
         &mut self,
         bodies: &[Body<'_>],
-        earlier: usize,
+        sent_before: usize,
         stop: &AtomicBool,
     ) -> Result<(), Failure> {
-        let total = earlier + bodies.len();
+        let total = sent_before + bodies.len();
         let mut rest = bodies;
         while let Some(first) = rest.first() {
             let (batch, later) = rest.split_at(batch_len(rest));
@@ -215,7 +216,7 @@ impl<'a> Sender<'a> {
                 response.print();
             }
             let results = response.parse()?.messages;
-            if let Some(at) = results
+            if let Some(first_refused) = results
                 .iter()
                 .position(|result| result.status == SendStatus::Refused)
             {
@@ -223,18 +224,21 @@ impl<'a> Sender<'a> {
                 let accepted = batch
                     .iter()
                     .zip(&results)
-                    .skip(at)
+                    .skip(first_refused)
                     .filter(|(_, result)| result.status != SendStatus::Refused);
                 let accepted: Vec<_> = accepted.map(|(body, _)| body.line.to_string()).collect();
                 let mut reason = format!(
                     "{}; nothing was sent from line {} on",
-                    progress(sent + at + accepted.len()),
-                    batch[at].line
+                    progress(sent + first_refused + accepted.len()),
+                    batch[first_refused].line
                 );
                 if !accepted.is_empty() {
                     reason += &format!(", except line {}", accepted.join(", "));
                 }
-                let code = results[at].code.map(Code::name).unwrap_or_default();
+                let code = results[first_refused]
+                    .code
+                    .map(Code::name)
+                    .unwrap_or_default();
                 return Err(Failure::new(Exit::Failed, code).context(reason));
             }
             rest = later;
@@ -246,7 +250,7 @@ impl<'a> Sender<'a> {
         let messages = bodies.iter().map(|body| {
             let json = body
                 .json
-                .filter(|json| !self.exact || json.get().len() == body.bytes.len());
+                .filter(|json| !self.keeps_whitespace || json.get().len() == body.bytes.len());
             NewMessage {
                 body: json.map(RawValue::to_owned),
                 body_base64: json.is_none().then(|| STANDARD.encode(body.bytes)),
@@ -268,7 +272,7 @@ impl<'a> Sender<'a> {
     fn post(&mut self, bodies: &[Body<'_>]) -> Result<Response<SentMessages>, ClientError> {
         let key = self.args.idempotency_key.as_deref();
         match self.client.call_with_key(&self.request(bodies), key) {
-            Err(mut error) if error.field() == Some("body_base64") && self.exact => {
+            Err(mut error) if error.field() == Some("body_base64") && self.keeps_whitespace => {
                 if self.args.raw {
                     error.failure = Failure::new(
                         Exit::Failed,
@@ -279,7 +283,7 @@ impl<'a> Sender<'a> {
                 notice(
                     "the node runs an older release, which removes whitespace around JSON bodies",
                 );
-                self.exact = false;
+                self.keeps_whitespace = false;
                 self.post(bodies)
             }
             result => result,
@@ -342,16 +346,16 @@ mod tests {
     }
 
     #[test]
-    fn misplaced_line_breaks_are_named() {
+    fn misplaced_line_breaks_get_a_hint() {
         for (text, hint) in [("[\n1]", "per line"), ("{}\r{}", "not CR")] {
-            let reason = lines(text, 1).expect_err("no JSON").message;
+            let reason = parse_lines(text, 1).expect_err("no JSON").message;
             assert!(reason.contains(hint), "{reason}");
         }
     }
 
     #[test]
     fn unquoted_text_gets_a_quoting_hint() {
-        let reason = lines("1\n\nhello", 1).expect_err("no JSON").message;
+        let reason = parse_lines("1\n\nhello", 1).expect_err("no JSON").message;
         assert!(
             reason.starts_with("line 3: the message is not valid JSON"),
             "{reason}"

@@ -6,7 +6,7 @@ use trellis_api::{
     stats::{Counts, Range, Series, SeriesQuery},
 };
 
-use crate::{args::CommonArgs, client::queue_name, exit::Failure, output::table::aligned};
+use crate::{args::CommonArgs, client::queue_name, exit::Failure, output::table::align_columns};
 
 pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(), Failure> {
     let query = SeriesQuery { range: Some(range) };
@@ -54,5 +54,5 @@ fn format_series(series: Series) -> String {
         }
     }
     rows.push(row("total", totals));
-    aligned(&rows)
+    align_columns(&rows)
 }

@@ -9,7 +9,7 @@ use trellis_api::{
 
 use crate::{
     client::ClientError,
-    output::{duration, json::plain_text},
+    output::{format_duration, json::format_nested},
     preflight::parse_body,
     sqs_attributes,
     units::{Limit, age, bytes, history, limit, rate, seconds, size},
@@ -110,7 +110,7 @@ enum Exhausted {
 impl SettingsArgs {
     /// The settings that the flags specify for these queues.
     pub(super) fn changes(&self, queues: &[String]) -> Result<ChangedSettings, ClientError> {
-        let mut settings = json!(self.own_changes()?)
+        let mut settings = json!(self.native_changes()?)
             .as_object()
             .cloned()
             .unwrap_or_default();
@@ -126,7 +126,7 @@ impl SettingsArgs {
     }
 
     /// Without the SQS attributes.
-    fn own_changes(&self) -> Result<ChangedSettings, ClientError> {
+    fn native_changes(&self) -> Result<ChangedSettings, ClientError> {
         let Self {
             max_retries,
             retry_delay,
@@ -154,13 +154,13 @@ impl SettingsArgs {
         let per_key = match (per_key_concurrency, per_key_ordered, per_key_fair) {
             (None, None, None) => None,
             (concurrency, ordered, fair) => Some(ChangedPerKey {
-                concurrency: narrow("per_key", concurrency)?,
+                concurrency: narrow_to_u32("per_key", concurrency)?,
                 ordered,
                 fair,
             }),
         };
         Ok(ChangedSettings {
-            max_retries: narrow("max_retries", max_retries)?,
+            max_retries: narrow_to_u32("max_retries", max_retries)?,
             retry_delay_s: retry_delay,
             retry_delay_max_s: retry_delay_max,
             dead_letter_queue: match no_dead_letter_queue {
@@ -176,7 +176,7 @@ impl SettingsArgs {
             max_messages,
             max_bytes,
             ops_per_day,
-            concurrency: narrow("concurrency", concurrency)?,
+            concurrency: narrow_to_u32("concurrency", concurrency)?,
             rate,
             per_key,
             closed,
@@ -188,7 +188,7 @@ impl SettingsArgs {
 }
 
 /// An overflow is reported like other out-of-range settings, not as a usage error.
-fn narrow(name: &str, flag: Option<Limit<u64>>) -> Result<Option<Limit<u32>>, Problem> {
+fn narrow_to_u32(name: &str, flag: Option<Limit<u64>>) -> Result<Option<Limit<u32>>, Problem> {
     let convert = |value: u64| {
         u32::try_from(value).map_err(|_| {
             let detail = format!("{name}: {value} is out of range");
@@ -204,7 +204,7 @@ pub(super) fn format_settings(settings: &Settings) -> String {
     if let Value::Object(fields) = &mut settings {
         fields.retain(|_, value| !value.is_null());
     }
-    plain_text(&json!({ "settings": settings }))
+    format_nested(&json!({ "settings": settings }))
 }
 
 /// Describes the retry policy in one sentence.
@@ -233,7 +233,7 @@ pub(super) fn retry_summary(settings: &Settings) -> String {
         history_s: _,
         history_bytes: _,
     } = settings;
-    let last = match (dead_letter_queue, exhausted) {
+    let final_action = match (dead_letter_queue, exhausted) {
         (Some(queue), _) => format!("it moves to {queue}"),
         (None, settings::Exhausted::Drop) => "it is dropped".to_owned(),
         (None, settings::Exhausted::Bury) => "it is buried".to_owned(),
@@ -241,16 +241,16 @@ pub(super) fn retry_summary(settings: &Settings) -> String {
     let (delay, longest) = (u64::from(*retry_delay_s), u64::from(*retry_delay_max_s));
     let retries = max_retries.map(u64::from);
     let delays = match (retries, delay.min(longest)) {
-        (Some(0), _) => return format!("when a job fails, {last}"),
+        (Some(0), _) => return format!("when a job fails, {final_action}"),
         (_, 0) => "immediately".to_owned(),
-        _ => format!("after about {}", delays(retries, delay, longest)),
+        _ => format!("after about {}", format_delays(retries, delay, longest)),
     };
     match retries {
         Some(1) => {
-            format!("a failed job is retried {delays}; after the second failure, {last}")
+            format!("a failed job is retried {delays}; after the second failure, {final_action}")
         }
         Some(n) => format!(
-            "a failed job is retried {delays}; after {} failures, {last}",
+            "a failed job is retried {delays}; after {} failures, {final_action}",
             n + 1
         ),
         None => format!("a failed job is retried {delays}, with no retry limit"),
@@ -258,12 +258,16 @@ pub(super) fn retry_summary(settings: &Settings) -> String {
 }
 
 /// `5s, 10s and 20s`.
-fn delays(retries: Option<u64>, delay: u64, longest: u64) -> String {
+fn format_delays(retries: Option<u64>, delay: u64, longest: u64) -> String {
     let shown = retries.unwrap_or(u64::MAX).min(DELAYS_SHOWN);
     let nth_delay = |n| delay.saturating_mul(1_u64 << n).min(longest);
-    let all: Vec<_> = (0..shown).map(|n| duration(nth_delay(n))).collect();
+    let all: Vec<_> = (0..shown).map(|n| format_duration(nth_delay(n))).collect();
     if retries.is_none_or(|retries| retries > shown) {
-        return format!("{}, …, at most {}", all.join(", "), duration(longest));
+        return format!(
+            "{}, …, at most {}",
+            all.join(", "),
+            format_duration(longest)
+        );
     }
     match all.split_last() {
         Some((last, [])) => last.clone(),
@@ -305,7 +309,7 @@ mod tests {
 
     #[test]
     fn the_summary_describes_retries_and_their_exhaustion() {
-        let shown = |retries: Value, delay: u32, queue: Value, exhausted: &str| {
+        let summary = |retries: Value, delay: u32, queue: Value, exhausted: &str| {
             retry_summary(&Settings {
                 max_retries: from_value(retries).expect("a limit"),
                 retry_delay_s: delay,
@@ -316,24 +320,24 @@ mod tests {
             })
         };
         assert_eq!(
-            shown(json!(3), 5, json!("failed"), "drop"),
+            summary(json!(3), 5, json!("failed"), "drop"),
             "a failed job is retried after about 5s, 10s and 20s; after 4 failures, it moves to failed"
         );
         assert_eq!(
-            shown(json!(1), 5, Value::Null, "drop"),
+            summary(json!(1), 5, Value::Null, "drop"),
             "a failed job is retried after about 5s; after the second failure, it is dropped"
         );
         assert_eq!(
-            shown(json!(0), 5, Value::Null, "bury"),
+            summary(json!(0), 5, Value::Null, "bury"),
             "when a job fails, it is buried"
         );
         assert_eq!(
-            shown(json!(20), 60, Value::Null, "bury"),
+            summary(json!(20), 60, Value::Null, "bury"),
             "a failed job is retried after about 60s, 2m, 4m, 8m, …, at most 12h; after 21 failures, \
              it is buried"
         );
         assert_eq!(
-            shown(Value::Null, 0, Value::Null, "drop"),
+            summary(Value::Null, 0, Value::Null, "drop"),
             "a failed job is retried immediately, with no retry limit"
         );
     }

@@ -12,7 +12,7 @@ use trellis_api::{
 use crate::{
     args::CommonArgs,
     exit::Failure,
-    output::{milliseconds, one_line, table::aligned, value_text},
+    output::{format_milliseconds, one_line, table::align_columns, value_text},
 };
 
 /// The most messages that are named in a row.
@@ -40,7 +40,7 @@ pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Re
             true => "the list is incomplete: name a queue, or raise --limit\n",
             false => "",
         };
-        aligned(&rows.collect::<Vec<_>>()) + more
+        align_columns(&rows.collect::<Vec<_>>()) + more
     })
 }
 
@@ -53,7 +53,13 @@ fn row(active: &ActiveWorker) -> [String; 8] {
         }
     };
     let messages = active.messages.iter().take(MESSAGES_SHOWN);
-    let messages = messages.map(|it| format!("{} for {}", it.id, milliseconds(it.running_ms)));
+    let messages = messages.map(|message| {
+        format!(
+            "{} for {}",
+            message.id,
+            format_milliseconds(message.running_ms)
+        )
+    });
     let rest = (active.in_flight > MESSAGES_SHOWN as u64).then(|| "…".to_owned());
     [
         or_dash(&active.worker.address),
@@ -68,7 +74,7 @@ fn row(active: &ActiveWorker) -> [String; 8] {
 }
 
 /// `mailer-1 at 10.0.0.5, token mail`
-pub(super) fn describe(worker: &Worker) -> String {
+pub(super) fn describe_worker(worker: &Worker) -> String {
     let address = match (worker.protocol, worker.address.as_str()) {
         (Protocol::Webhook, host) => format!("webhook {host}"),
         (_, "") => "an unknown address".to_owned(),

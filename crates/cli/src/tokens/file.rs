@@ -53,7 +53,7 @@ impl<'a> TokenFile<'a> {
 
     /// Rewrites the file in place, which keeps its owner and mode and reaches containers that mount it.
     pub(super) fn remove(self, id: &str) -> Result<(), Failure> {
-        let text = without(&self.text, &self.entries, id)
+        let text = remove_entry(&self.text, &self.entries, id)
             .map_err(|reason| failure(self.path, Exit::Failed, reason))?;
         // Padded at first, so that the file is valid even if it is read before the truncation.
         let padded = text.clone() + &"\n".repeat(self.text.len() - text.len());
@@ -74,41 +74,44 @@ fn parse(text: &str) -> Result<Vec<Entry>, String> {
     let tables = root
         .get_ref()
         .get("token")
-        .and_then(|it| it.get_ref().as_array());
-    let entries = tables.into_iter().flat_map(|it| it.iter()).map(|table| {
-        let fields = table.get_ref().as_table()?;
-        let field = |name: &str| fields.get(name).map(|value| value.get_ref());
-        let string = |value: &DeValue<'_>| value.as_str().map(str::to_owned);
-        let rights = field("rights")?.as_array()?.iter();
-        let end = fields.values().map(|value| value.span().end).max()?;
-        Some(Entry {
-            id: string(field("id")?)?,
-            name: string(field("name")?)?,
-            rights: rights
-                .map(|right| string(right.get_ref()))
-                .collect::<Option<_>>()?,
-            until: field("until")
-                .and_then(DeValue::as_datetime)
-                .map(ToString::to_string),
-            span: table.span().start..end,
-        })
-    });
+        .and_then(|item| item.get_ref().as_array());
+    let entries = tables
+        .into_iter()
+        .flat_map(|item| item.iter())
+        .map(|table| {
+            let fields = table.get_ref().as_table()?;
+            let field = |name: &str| fields.get(name).map(|value| value.get_ref());
+            let string = |value: &DeValue<'_>| value.as_str().map(str::to_owned);
+            let rights = field("rights")?.as_array()?.iter();
+            let end = fields.values().map(|value| value.span().end).max()?;
+            Some(Entry {
+                id: string(field("id")?)?,
+                name: string(field("name")?)?,
+                rights: rights
+                    .map(|right| string(right.get_ref()))
+                    .collect::<Option<_>>()?,
+                until: field("until")
+                    .and_then(DeValue::as_datetime)
+                    .map(ToString::to_string),
+                span: table.span().start..end,
+            })
+        });
     entries
         .collect::<Option<_>>()
         .ok_or_else(|| "each [[token]] needs an id, a name and rights".to_owned())
 }
 
 /// The text without an entry. Other entries and comments stay as they are.
-fn without(text: &str, entries: &[Entry], id: &str) -> Result<String, String> {
+fn remove_entry(text: &str, entries: &[Entry], id: &str) -> Result<String, String> {
     let mut text = text.to_owned();
     for entry in entries.iter().rev().filter(|entry| entry.id == id) {
         let rest = &text[entry.span.end..];
         let blank = rest.len() - rest.trim_start().len();
         text.replace_range(entry.span.start..entry.span.end + blank, "");
     }
-    let left = entries.iter().filter(|entry| entry.id != id).count();
+    let remaining = entries.iter().filter(|entry| entry.id != id).count();
     match parse(&text) {
-        Ok(parsed) if parsed.len() == left => Ok(text),
+        Ok(parsed) if parsed.len() == remaining => Ok(text),
         _ => Err(
             "the token is not in a [[token]] table of its own; remove it with an editor".to_owned(),
         ),
@@ -133,11 +136,11 @@ mod tests {
         let entries = parse(&text).expect("a valid file");
         for id in ["a", "b", "c"] {
             assert_eq!(
-                without(&text, &entries, id),
+                remove_entry(&text, &entries, id),
                 Ok(text.replace(&entry(id), ""))
             );
         }
         let inline = "token = [{ id = 'a', name = 'a', rights = [] }]";
-        assert!(without(inline, &parse(inline).expect("a valid file"), "a").is_err());
+        assert!(remove_entry(inline, &parse(inline).expect("a valid file"), "a").is_err());
     }
 }

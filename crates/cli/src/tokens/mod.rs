@@ -14,7 +14,7 @@ use trellis_api::{
 use crate::{
     args::CommonArgs,
     exit::{Exit, Failure},
-    output::{notice, one_line, print, table::aligned},
+    output::{notice, one_line, print, table::align_columns},
 };
 use file::TokenFile;
 
@@ -60,7 +60,7 @@ pub fn list(file: Option<&Path>, common: &CommonArgs) -> Result<(), Failure> {
         false => table(
             entries
                 .iter()
-                .map(|it| row(&it.id, &it.name, &it.rights, it.until.clone())),
+                .map(|entry| row(&entry.id, &entry.name, &entry.rights, entry.until.clone())),
         ),
     });
     Ok(())
@@ -71,16 +71,16 @@ pub fn revoke(token: &str, file: Option<&Path>, common: &CommonArgs) -> Result<(
     let id = match file {
         Some(path) => {
             let file = TokenFile::open(path, true)?;
-            let tokens = file.entries.iter().map(|it| (&*it.id, &*it.name));
-            let id = find(token, tokens.collect(), &path.display().to_string())?;
+            let tokens = file.entries.iter().map(|entry| (&*entry.id, &*entry.name));
+            let id = find_token_id(token, tokens.collect(), &path.display().to_string())?;
             file.remove(&id)?;
             id
         }
         None => {
             let client = common.connect()?;
             let list = client.call(&ListTokens::request((), ()))?.parse()?;
-            let tokens = list.tokens.iter().map(|it| (&*it.id, &*it.name));
-            let id = find(token, tokens.collect(), "the cluster (see also --file)")?;
+            let tokens = list.tokens.iter().map(|entry| (&*entry.id, &*entry.name));
+            let id = find_token_id(token, tokens.collect(), "the cluster (see also --file)")?;
             client.call(&DeleteToken::request(id.clone(), ()))?;
             id
         }
@@ -90,7 +90,7 @@ pub fn revoke(token: &str, file: Option<&Path>, common: &CommonArgs) -> Result<(
 }
 
 /// The ID of the only one of the `(id, name)` pairs that matches.
-fn find(wanted: &str, tokens: Vec<(&str, &str)>, place: &str) -> Result<String, Failure> {
+fn find_token_id(wanted: &str, tokens: Vec<(&str, &str)>, source: &str) -> Result<String, Failure> {
     if tokens.iter().any(|(id, _)| *id == wanted) {
         return Ok(wanted.to_owned());
     }
@@ -98,7 +98,7 @@ fn find(wanted: &str, tokens: Vec<(&str, &str)>, place: &str) -> Result<String, 
     // The argument is not repeated: it may be the secret token itself.
     let reason = match &named.map(|(id, _)| id).collect::<Vec<_>>()[..] {
         [id] => return Ok((*id).to_owned()),
-        [] => format!("no token in {place} has this ID or name"),
+        [] => format!("no token in {source} has this ID or name"),
         ids => format!(
             "several tokens have this name; specify one ID: {}",
             ids.join(", ")
@@ -119,5 +119,5 @@ fn row(id: &str, name: &str, rights: &[String], expiry: Option<String>) -> [Stri
 
 fn table(rows: impl Iterator<Item = [String; 4]>) -> String {
     let header = ["id", "name", "rights", "expires"].map(str::to_owned);
-    aligned(&[header].into_iter().chain(rows).collect::<Vec<_>>())
+    align_columns(&[header].into_iter().chain(rows).collect::<Vec<_>>())
 }

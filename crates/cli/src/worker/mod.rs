@@ -74,7 +74,7 @@ pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
     let cluster = Arc::new(
         args.endpoint
             .connect_with_timeout(READ_TIMEOUT)?
-            .named(name),
+            .with_worker_name(name),
     );
     let queues = args.queues.iter().map(|name| check_queue(&cluster, name));
     let queues = queues.collect::<Result<Vec<_>, _>>()?;
@@ -144,7 +144,7 @@ fn check_queue(cluster: &Client, name: &str) -> Result<TubeName, ClientError> {
     let name = parse_queue("queue", name)?;
     match cluster.call(&ShowQueue::request(name.clone(), ())) {
         // A consume-only token cannot read the queue. The first pull checks that it exists.
-        Err(error) if error.is(Code::NotAllowed) => Ok(name),
+        Err(error) if error.has_code(Code::NotAllowed) => Ok(name),
         // Something responds at this address, so it is probably right and the outage temporary.
         Err(error) if error.is_transient() && error.failure.exit != Exit::Unreachable => Ok(name),
         result => result.map(|_| name),
@@ -184,7 +184,7 @@ impl Worker {
         let response = match call(Some(&key)) {
             // A full cluster cannot store keys, and only workers free memory. If this response is lost, the message
             // waits until its lease expires.
-            Err(error) if error.is(Code::MemoryFull) => call(None)?,
+            Err(error) if error.has_code(Code::MemoryFull) => call(None)?,
             result => result?,
         };
         match response {
@@ -208,7 +208,7 @@ impl Worker {
         let mut settle = Settle::default();
         match outcome {
             Outcome::Done => settle.ack.push(lease_id),
-            Outcome::Lost => return Ok(()),
+            Outcome::LeaseLost => return Ok(()),
             Outcome::Stopped => settle.release.push(Release {
                 lease_id,
                 delay_s: None,
@@ -241,7 +241,7 @@ impl Worker {
             lease_id: lease_id.clone(),
             timeout_s: Some(LEASE_SECONDS),
         });
-        let Ok(Ok(settled)) = self.cluster.call(&request).map(|it| it.parse()) else {
+        let Ok(Ok(settled)) = self.cluster.call(&request).map(|response| response.parse()) else {
             return true;
         };
         settled

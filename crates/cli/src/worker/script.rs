@@ -39,7 +39,7 @@ pub(super) enum Outcome {
     /// The worker is shutting down.
     Stopped,
     /// The lease ended: the message was redelivered or deleted.
-    Lost,
+    LeaseLost,
 }
 
 impl Script {
@@ -98,7 +98,7 @@ impl Script {
             if renewed.elapsed() >= renew_interval {
                 renewed = Instant::now();
                 if !renew() {
-                    break Err(Outcome::Lost);
+                    break Err(Outcome::LeaseLost);
                 }
             }
             thread::sleep(POLL_INTERVAL);
@@ -131,25 +131,25 @@ fn body_bytes(message: &Message) -> Result<Vec<u8>, DecodeError> {
 
 /// The end of what a command has written to standard error.
 struct StderrTail {
-    last: Arc<Mutex<Vec<u8>>>,
+    bytes: Arc<Mutex<Vec<u8>>>,
     reader: JoinHandle<()>,
 }
 
 /// Forwards standard error and keeps its end.
 fn capture(mut stderr: impl Read + Send + 'static) -> StderrTail {
-    let last = Arc::new(Mutex::new(Vec::new()));
-    let kept = last.clone();
+    let bytes = Arc::new(Mutex::new(Vec::new()));
+    let shared = bytes.clone();
     let reader = thread::spawn(move || {
         let mut buffer = [0; 4_096];
         while let Ok(count @ 1..) = stderr.read(&mut buffer) {
             let _ = io::stderr().write_all(&buffer[..count]);
-            let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-            kept.extend_from_slice(&buffer[..count]);
-            let surplus = kept.len().saturating_sub(ERROR_BYTES_MAX);
-            kept.drain(..surplus);
+            let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            shared.extend_from_slice(&buffer[..count]);
+            let surplus = shared.len().saturating_sub(ERROR_BYTES_MAX);
+            shared.drain(..surplus);
         }
     });
-    StderrTail { last, reader }
+    StderrTail { bytes, reader }
 }
 
 impl StderrTail {
@@ -161,7 +161,7 @@ impl StderrTail {
             }
             thread::sleep(POLL_INTERVAL);
         }
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
         last.clone()
     }
 }
@@ -251,7 +251,7 @@ mod tests {
             renewals.set(renewals.get() + 1);
             renewals.get() < 3
         };
-        assert_eq!(run("sleep 60", 30, renew), Outcome::Lost);
+        assert_eq!(run("sleep 60", 30, renew), Outcome::LeaseLost);
         assert_eq!(renewals.get(), 3);
     }
 }

@@ -10,25 +10,25 @@ use tokio::{sync::watch, time::sleep};
 use trellis_rpc::pb::{self, append_reply::Accepted};
 
 /// How long a notice to an idle follower waits for a request that replaces it.
-const DELAY_MAX: Duration = Duration::from_millis(2);
+const NOTICE_DELAY_MAX: Duration = Duration::from_millis(2);
 /// A follower counts as idle after this many consecutive idle replies. A single one may fall between two requests of a
 /// busy client.
-const IDLE_REPLIES: u32 = 16;
+const IDLE_REPLIES_MIN: u32 = 16;
 
 /// What a follower has reported on one stream. The default suits a follower of an earlier release.
 #[derive(Clone, Copy, Default, PartialEq)]
-pub(super) struct Follower {
+pub(super) struct FollowerHints {
     can_omit_replies: bool,
     idle_replies: u32,
 }
 
-impl Follower {
+impl FollowerHints {
     /// Returns whether anything changed.
     pub(super) fn update(&mut self, reply: &Accepted) -> bool {
         let updated = Self {
             can_omit_replies: reply.can_omit_replies,
             idle_replies: match reply.is_idle {
-                true => IDLE_REPLIES.min(self.idle_replies + 1),
+                true => IDLE_REPLIES_MIN.min(self.idle_replies + 1),
                 false => 0,
             },
         };
@@ -36,7 +36,7 @@ impl Follower {
     }
 
     fn is_idle(&self) -> bool {
-        self.idle_replies == IDLE_REPLIES
+        self.idle_replies == IDLE_REPLIES_MIN
     }
 }
 
@@ -45,15 +45,15 @@ impl Follower {
 ///
 /// `configured` is the last entry that changed a setting or token. Its notice is not delayed, because a follower checks
 /// these in its local state, and the client that changed one may use another node next.
-pub(super) fn reduce(
+pub(super) fn coalesce(
     requests: impl Stream<Item = pb::AppendRequest> + Send + Unpin + 'static,
-    follower: watch::Receiver<Follower>,
-    configured: watch::Receiver<u64>,
+    follower: watch::Receiver<FollowerHints>,
+    config_index: watch::Receiver<u64>,
 ) -> impl Stream<Item = pb::AppendRequest> + Send + 'static {
-    let notices = Notices {
+    let notices = NoticeFilter {
         requests: requests.fuse(),
         follower,
-        configured,
+        config_index,
         committed: None,
     };
     stream::unfold(notices, |mut notices| async {
@@ -61,15 +61,15 @@ pub(super) fn reduce(
     })
 }
 
-struct Notices<S> {
+struct NoticeFilter<S> {
     requests: S,
-    follower: watch::Receiver<Follower>,
-    configured: watch::Receiver<u64>,
+    follower: watch::Receiver<FollowerHints>,
+    config_index: watch::Receiver<u64>,
     /// The commit position of the previous request.
     committed: Option<pb::LogId>,
 }
 
-impl<S: Stream<Item = pb::AppendRequest> + Unpin> Notices<S> {
+impl<S: Stream<Item = pb::AppendRequest> + Unpin> NoticeFilter<S> {
     async fn next(&mut self) -> Option<pb::AppendRequest> {
         let mut request = self.requests.next().await?;
         let committed = self.committed;
@@ -77,13 +77,13 @@ impl<S: Stream<Item = pb::AppendRequest> + Unpin> Notices<S> {
             request.entries.is_empty() && request.committed != committed
         };
         if is_notice(&request) && self.follower.borrow().is_idle() {
-            let known = committed.map_or(0, |committed| committed.index);
-            let mut delay = std::pin::pin!(sleep(DELAY_MAX));
+            let sent_index = committed.map_or(0, |committed| committed.index);
+            let mut delay = std::pin::pin!(sleep(NOTICE_DELAY_MAX));
             while is_notice(&request) {
                 tokio::select! {
                     biased;
                     _ = self.follower.wait_for(|follower| !follower.is_idle()) => break,
-                    _ = self.configured.wait_for(|index| *index > known) => break,
+                    _ = self.config_index.wait_for(|index| *index > sent_index) => break,
                     () = &mut delay => break,
                     // It carries the same or a later commit position.
                     next = self.requests.next() => match next {
@@ -108,20 +108,20 @@ mod tests {
 
     struct Pipeline {
         input: mpsc::UnboundedSender<pb::AppendRequest>,
-        follower: watch::Sender<Follower>,
-        configured: watch::Sender<u64>,
+        follower: watch::Sender<FollowerHints>,
+        config_index: watch::Sender<u64>,
         output: BoxStream<'static, pb::AppendRequest>,
     }
 
     impl Pipeline {
         fn new() -> Self {
             let ((input, requests), follower) = (mpsc::unbounded(), watch::Sender::default());
-            let configured = watch::Sender::default();
-            let output = reduce(requests, follower.subscribe(), configured.subscribe()).boxed();
+            let config_index = watch::Sender::default();
+            let output = coalesce(requests, follower.subscribe(), config_index.subscribe()).boxed();
             Self {
                 input,
                 follower,
-                configured,
+                config_index,
                 output,
             }
         }
@@ -133,7 +133,7 @@ mod tests {
                 is_idle,
             };
             for _ in 0..times {
-                self.follower.send_if_modified(|it| it.update(&reply));
+                self.follower.send_if_modified(|hints| hints.update(&reply));
             }
         }
 
@@ -146,7 +146,9 @@ mod tests {
                 entries: vec![bytes::Bytes::new(); entries],
                 ..pb::AppendRequest::default()
             };
-            self.input.unbounded_send(request).expect("it is open");
+            self.input
+                .unbounded_send(request)
+                .expect("the channel is open");
         }
 
         /// The commit index of the request that is ready, and whether it asks for no reply.
@@ -171,7 +173,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_notice_to_an_idle_follower_waits_until_it_is_replaced_needed_or_overdue() {
         let mut pipeline = Pipeline::new();
-        pipeline.reply(IDLE_REPLIES - 1, true);
+        pipeline.reply(IDLE_REPLIES_MIN - 1, true);
         pipeline.send(1, 0);
         assert_eq!(pipeline.ready(), Some((1, true)));
         pipeline.reply(1, true);
@@ -184,17 +186,21 @@ mod tests {
         let start = Instant::now();
         pipeline.send(3, 0);
         assert_eq!(pipeline.ready(), None);
-        tokio::time::advance(DELAY_MAX / 2).await;
+        tokio::time::advance(NOTICE_DELAY_MAX / 2).await;
         pipeline.send(4, 0);
-        let sent = pipeline.output.next().await.and_then(|it| it.committed);
+        let sent = pipeline
+            .output
+            .next()
+            .await
+            .and_then(|value| value.committed);
         assert_eq!(
-            (sent.map(|it| it.index), start.elapsed()),
-            (Some(4), DELAY_MAX)
+            (sent.map(|value| value.index), start.elapsed()),
+            (Some(4), NOTICE_DELAY_MAX)
         );
 
         pipeline.send(5, 0);
         assert_eq!(pipeline.ready(), None);
-        pipeline.configured.send_replace(5);
+        pipeline.config_index.send_replace(5);
         assert_eq!(pipeline.ready(), Some((5, true)));
 
         pipeline.send(6, 0);

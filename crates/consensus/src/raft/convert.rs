@@ -6,7 +6,7 @@ use openraft::vote::RaftLeaderId;
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
-use super::{Contact, LeaderId, LogId, StoredMembership, VoteOf};
+use super::{LeaderId, LogId, MemberInfo, RaftVote, StoredMembership};
 use crate::{Member, Membership, Position};
 
 impl From<LogId> for Position {
@@ -48,15 +48,15 @@ impl From<pb::LogId> for Position {
     }
 }
 
-pub(crate) fn log_id_to(id: Option<LogId>) -> Option<pb::LogId> {
+pub(crate) fn log_id_to_pb(id: Option<LogId>) -> Option<pb::LogId> {
     id.map(|id| Position::from(id).into())
 }
 
-pub(crate) fn log_id_from(id: Option<pb::LogId>) -> Option<LogId> {
+pub(crate) fn log_id_from_pb(id: Option<pb::LogId>) -> Option<LogId> {
     id.map(|id| Position::from(id).into())
 }
 
-pub(crate) fn vote_to(vote: VoteOf) -> pb::Vote {
+pub(crate) fn vote_to_pb(vote: RaftVote) -> pb::Vote {
     pb::Vote {
         term: vote.leader_id.term,
         node: vote.leader_id.node_id.0,
@@ -64,8 +64,8 @@ pub(crate) fn vote_to(vote: VoteOf) -> pb::Vote {
     }
 }
 
-pub(crate) fn vote_from(vote: pb::Vote) -> VoteOf {
-    VoteOf {
+pub(crate) fn vote_from_pb(vote: pb::Vote) -> RaftVote {
+    RaftVote {
         leader_id: LeaderId::new(vote.term, NodeId(vote.node)),
         committed: vote.committed,
     }
@@ -82,7 +82,7 @@ impl From<&Member> for pb::Member {
     }
 }
 
-impl From<Member> for Contact {
+impl From<Member> for MemberInfo {
     fn from(member: Member) -> Self {
         let Member {
             id: _,
@@ -93,9 +93,9 @@ impl From<Member> for Contact {
     }
 }
 
-impl Contact {
+impl MemberInfo {
     /// The member `id` whom this contact is of.
-    pub(crate) fn member(&self, id: NodeId) -> Member {
+    pub(crate) fn to_member(&self, id: NodeId) -> Member {
         let Self { name, address } = self.clone();
         Member { id, name, address }
     }
@@ -150,11 +150,11 @@ impl From<&StoredMembership> for Membership {
     }
 }
 
-impl From<&openraft::Membership<NodeId, Contact>> for Membership {
-    fn from(membership: &openraft::Membership<NodeId, Contact>) -> Self {
+impl From<&openraft::Membership<NodeId, MemberInfo>> for Membership {
+    fn from(membership: &openraft::Membership<NodeId, MemberInfo>) -> Self {
         let members: BTreeMap<_, _> = membership
             .nodes()
-            .map(|(id, contact)| (*id, contact.member(*id)))
+            .map(|(id, info)| (*id, info.to_member(*id)))
             .collect();
         Self {
             position: None,
@@ -170,12 +170,12 @@ impl Membership {
     /// # Errors
     ///
     /// A sentence, if a set of voters is empty or a voter is no member.
-    pub(crate) fn to_raft(&self) -> Result<openraft::Membership<NodeId, Contact>, String> {
-        let contacts = self.members.values().cloned();
-        let contacts: BTreeMap<_, _> = contacts
-            .map(|member| (member.id, Contact::from(member)))
+    pub(crate) fn to_raft(&self) -> Result<openraft::Membership<NodeId, MemberInfo>, String> {
+        let nodes = self.members.values().cloned();
+        let nodes: BTreeMap<_, _> = nodes
+            .map(|member| (member.id, MemberInfo::from(member)))
             .collect();
-        openraft::Membership::new(self.voters.clone(), contacts).map_err(|error| error.to_string())
+        openraft::Membership::new(self.voters.clone(), nodes).map_err(|error| error.to_string())
     }
 
     pub(crate) fn to_stored(&self) -> Result<StoredMembership, String> {

@@ -6,7 +6,7 @@ use prost::Message;
 use trellis_rpc::pb::{self, log_entry};
 use trellis_types::{NodeId, Timestamp};
 
-use super::{Contact, LeaderId, LogId};
+use super::{LeaderId, LogId, MemberInfo};
 use crate::{Membership, Payload, Position};
 
 /// Version of the encoding; another one is refused (design 13).
@@ -20,13 +20,13 @@ const CRC_BYTES: usize = 5;
 #[derive(Clone)]
 pub struct Entry {
     log_id: LogId,
-    payload: EntryPayload<Payload, NodeId, Contact>,
+    payload: EntryPayload<Payload, NodeId, MemberInfo>,
     encoded: Option<Bytes>,
 }
 
 /// Why some bytes are no entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadEntry {
+pub enum EntryDecodeError {
     /// The bytes are not those that were encoded.
     #[error("a log entry has an invalid checksum")]
     Checksum,
@@ -44,13 +44,13 @@ impl Entry {
     /// # Errors
     ///
     /// A sentence, if a set of voters is empty or a voter is no member.
-    pub fn of_membership(position: Position, membership: &Membership) -> Result<Self, String> {
+    pub fn from_membership(position: Position, membership: &Membership) -> Result<Self, String> {
         let payload = EntryPayload::Membership(membership.to_raft()?);
         Ok(Self::new(position.into(), payload))
     }
 
     /// An entry of commands.
-    pub fn of_payload(position: Position, payload: Payload) -> Self {
+    pub fn from_payload(position: Position, payload: Payload) -> Self {
         Self::new(position.into(), EntryPayload::Normal(payload))
     }
 
@@ -60,12 +60,12 @@ impl Entry {
     }
 
     /// What it carries.
-    pub fn payload(&self) -> &EntryPayload<Payload, NodeId, Contact> {
+    pub fn payload(&self) -> &EntryPayload<Payload, NodeId, MemberInfo> {
         &self.payload
     }
 
     /// Takes out what it carries.
-    pub fn into_payload(self) -> EntryPayload<Payload, NodeId, Contact> {
+    pub fn into_payload(self) -> EntryPayload<Payload, NodeId, MemberInfo> {
         self.payload
     }
 
@@ -92,12 +92,12 @@ impl Entry {
     /// # Errors
     ///
     /// [`BadEntry`].
-    pub fn decode(encoded: Bytes) -> Result<Self, BadEntry> {
+    pub fn decode(encoded: Bytes) -> Result<Self, EntryDecodeError> {
         let Some(([CRC_TAG, crc @ ..], rest)) = encoded.split_first_chunk::<CRC_BYTES>() else {
-            return Err(BadEntry::Checksum);
+            return Err(EntryDecodeError::Checksum);
         };
         if crc32c::crc32c(rest) != u32::from_le_bytes(*crc) {
-            return Err(BadEntry::Checksum);
+            return Err(EntryDecodeError::Checksum);
         }
         Self::parse(encoded)
     }
@@ -106,9 +106,9 @@ impl Entry {
         let payload = match &self.payload {
             EntryPayload::Blank => log_entry::Payload::Blank(pb::Blank {}),
             EntryPayload::Normal(payload) => log_entry::Payload::Commands(pb::Commands {
-                at: payload.at.0,
+                timestamp: payload.timestamp.0,
                 batches: payload.batches.clone(),
-                leader: payload.leader.clone(),
+                leader_commands: payload.leader_commands.clone(),
             }),
             EntryPayload::Membership(membership) => {
                 log_entry::Payload::Membership((&Membership::from(membership)).into())
@@ -129,25 +129,28 @@ impl Entry {
         buffer.freeze()
     }
 
-    fn parse(encoded: Bytes) -> Result<Self, BadEntry> {
-        let content = |what: &str| BadEntry::Content(what.into());
+    fn parse(encoded: Bytes) -> Result<Self, EntryDecodeError> {
+        let content_error = |reason: &str| EntryDecodeError::Content(reason.into());
         let message = pb::LogEntry::decode(encoded.clone())
-            .map_err(|error| BadEntry::Content(error.to_string()))?;
+            .map_err(|error| EntryDecodeError::Content(error.to_string()))?;
         if message.version != VERSION {
-            return Err(BadEntry::Version(message.version));
+            return Err(EntryDecodeError::Version(message.version));
         }
-        let position: Position = message.id.ok_or_else(|| content("no position"))?.into();
-        let payload = match message.payload.ok_or_else(|| content("no payload"))? {
+        let position: Position = message
+            .id
+            .ok_or_else(|| content_error("no position"))?
+            .into();
+        let payload = match message.payload.ok_or_else(|| content_error("no payload"))? {
             log_entry::Payload::Blank(_) => EntryPayload::Blank,
             log_entry::Payload::Commands(commands) => EntryPayload::Normal(Payload {
-                at: Timestamp(commands.at),
+                timestamp: Timestamp(commands.timestamp),
                 batches: commands.batches,
-                leader: commands.leader,
+                leader_commands: commands.leader_commands,
             }),
             log_entry::Payload::Membership(membership) => EntryPayload::Membership(
                 Membership::from(membership)
                     .to_raft()
-                    .map_err(BadEntry::Content)?,
+                    .map_err(EntryDecodeError::Content)?,
             ),
         };
         Ok(Self {
@@ -160,7 +163,7 @@ impl Entry {
 
 impl RaftEntry for Entry {
     type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
-    type Payload = EntryPayload<Payload, NodeId, Contact>;
+    type Payload = EntryPayload<Payload, NodeId, MemberInfo>;
 
     fn new(log_id: LogId, payload: Self::Payload) -> Self {
         Self {
@@ -179,7 +182,7 @@ impl RaftEntry for Entry {
         self.encoded = None;
     }
 
-    fn get_membership(&self) -> Option<openraft::Membership<NodeId, Contact>> {
+    fn get_membership(&self) -> Option<openraft::Membership<NodeId, MemberInfo>> {
         match &self.payload {
             EntryPayload::Membership(membership) => Some(membership.clone()),
             _ => None,
@@ -216,15 +219,15 @@ mod tests {
 
     fn commands() -> Entry {
         let payload = Payload {
-            at: Timestamp(1_700_000_000_000),
+            timestamp: Timestamp(1_700_000_000_000),
             batches: vec![Bytes::from_static(b"one batch"), Bytes::new()],
-            leader: vec![Bytes::from_static(b"tick")],
+            leader_commands: vec![Bytes::from_static(b"tick")],
         };
         Entry::new(position(), EntryPayload::Normal(payload))
     }
 
     fn membership() -> Entry {
-        let member = Contact {
+        let member = MemberInfo {
             name: "a".into(),
             address: "a:1".into(),
         };
@@ -234,62 +237,62 @@ mod tests {
         );
         Entry::new(
             position(),
-            EntryPayload::Membership(membership.expect("a sound membership")),
+            EntryPayload::Membership(membership.expect("the membership is valid")),
         )
     }
 
     #[test]
-    fn every_kind_of_entry_comes_back_as_it_was() {
+    fn every_kind_of_entry_round_trips() {
         let blank = Entry::new(position(), EntryPayload::Blank);
         for entry in [blank, commands(), membership()] {
-            let read = Entry::decode(entry.to_bytes()).expect("its own bytes");
-            assert_eq!(read.log_id, entry.log_id);
-            assert!(read.payload == entry.payload, "{read} is not {entry}");
+            let decoded = Entry::decode(entry.to_bytes()).expect("the encoding is valid");
+            assert_eq!(decoded.log_id, entry.log_id);
+            assert!(decoded.payload == entry.payload, "{decoded} is not {entry}");
         }
     }
 
     #[test]
-    fn the_encoding_is_made_once_and_shared() {
+    fn a_sealed_entry_shares_one_encoding() {
         let mut entry = commands();
         let bytes = entry.seal();
         assert_eq!(entry.seal().as_ptr(), bytes.as_ptr());
         assert_eq!(entry.clone().to_bytes().as_ptr(), bytes.as_ptr());
         let EntryPayload::Normal(payload) = &entry.payload else {
-            panic!("commands")
+            panic!("the entry carries commands")
         };
         assert!(bytes.as_ptr_range().contains(&payload.batches[0].as_ptr()));
     }
 
     #[test]
-    fn an_entry_that_moves_is_encoded_anew() {
+    fn changing_the_log_id_discards_the_encoding() {
         let mut entry = commands();
         entry.seal();
-        let moved = Position {
+        let new_position = Position {
             term: 4,
             leader: NodeId(1),
             index: 7,
         };
-        entry.set_log_id(moved.into());
+        entry.set_log_id(new_position.into());
         assert_eq!(
             Entry::decode(entry.seal()).map(|entry| entry.position()),
-            Ok(moved)
+            Ok(new_position)
         );
     }
 
     #[test]
-    fn a_flipped_bit_is_noticed_wherever_it_is() {
-        let sound = commands().to_bytes();
-        for bit in 0..sound.len() * 8 {
-            let mut bytes = sound.to_vec();
+    fn any_flipped_bit_or_truncation_is_detected() {
+        let valid = commands().to_bytes();
+        for bit in 0..valid.len() * 8 {
+            let mut bytes = valid.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(
                 Entry::decode(bytes.into()).is_err(),
                 "bit {bit} went unnoticed"
             );
         }
-        for length in 0..sound.len() {
+        for length in 0..valid.len() {
             assert!(
-                Entry::decode(sound.slice(..length)).is_err(),
+                Entry::decode(valid.slice(..length)).is_err(),
                 "{length} bytes passed"
             );
         }

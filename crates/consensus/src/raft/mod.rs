@@ -6,7 +6,7 @@ mod convert;
 mod entry;
 mod network;
 mod responder;
-mod snapshot_parts;
+mod snapshot_send;
 mod state_machine;
 
 /// What a log must be able to do.
@@ -17,13 +17,13 @@ use openraft::{
 };
 use trellis_types::NodeId;
 
-pub(crate) use addresses::Addresses;
-pub(crate) use convert::{log_id_from, log_id_to, vote_from, vote_to};
-pub use entry::{BadEntry, Entry};
-pub(crate) use network::Network;
+pub(crate) use addresses::AddressBook;
+pub(crate) use convert::{log_id_from_pb, log_id_to_pb, vote_from_pb, vote_to_pb};
+pub use entry::{Entry, EntryDecodeError};
+pub(crate) use network::NetworkFactory;
 pub(crate) use responder::Responder;
-pub(crate) use state_machine::Applied;
-pub use state_machine::{RaftSnapshot, SnapshotBuilder, SnapshotTransfer, StateMachine};
+pub(crate) use state_machine::AppliedState;
+pub use state_machine::{RaftSnapshot, SnapshotBuilder, SnapshotHandle, StateMachine};
 
 use crate::Payload;
 
@@ -33,7 +33,7 @@ pub struct TypeConfig;
 
 /// A [`Member`](crate::Member) without its id, which openraft keeps beside it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Contact {
+pub struct MemberInfo {
     /// See [`Member::name`](crate::Member::name).
     pub name: String,
     /// See [`Member::address`](crate::Member::address).
@@ -45,19 +45,19 @@ pub type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
 /// Names one entry; [`Position`](crate::Position) to everybody else.
 pub type LogId = openraft::LogId<LeaderId>;
 /// Whom a node follows.
-pub type VoteOf = Vote<LeaderId>;
+pub type RaftVote = Vote<LeaderId>;
 /// A membership and where it stands in the log.
-pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, Contact>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, MemberInfo>;
 
 impl RaftTypeConfig for TypeConfig {
     type D = Payload;
     type R = ();
     type NodeId = NodeId;
-    type Node = Contact;
+    type Node = MemberInfo;
     type Term = u64;
     type LeaderId = LeaderId;
-    type Vote = VoteOf;
-    type Payload = EntryPayload<Payload, NodeId, Contact>;
+    type Vote = RaftVote;
+    type Payload = EntryPayload<Payload, NodeId, MemberInfo>;
     type Entry = Entry;
     type AsyncRuntime = openraft::impls::TokioRuntime;
     type Responder<T>

@@ -8,7 +8,7 @@ use super::TypeConfig;
 pub struct Responder<T>(oneshot::Sender<T>);
 
 impl<T> Responder<T> {
-    pub(crate) fn pair() -> (Self, oneshot::Receiver<T>) {
+    pub(crate) fn channel() -> (Self, oneshot::Receiver<T>) {
         let (sender, receiver) = oneshot::channel();
         (Self(sender), receiver)
     }

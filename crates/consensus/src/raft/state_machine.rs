@@ -15,38 +15,38 @@ use openraft::{
 };
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::{sync::watch, task::yield_now};
-use trellis_queue::{Change, Command, Content, Key, LeaderCommand, Machine, Outcome, Setting};
-use trellis_rpc::queue::{decode_batch, decode_leader};
+use trellis_queue::{Change, Command, EntryContent, Key, LeaderCommand, Machine, Outcome, Setting};
+use trellis_rpc::codec::{decode_batch, decode_leader_command};
 use trellis_types::{
     NodeId,
     seeded::{Bug, planted},
 };
 
-use super::{Contact, Entry, LogId, StoredMembership, TypeConfig};
+use super::{Entry, LogId, MemberInfo, StoredMembership, TypeConfig};
 use crate::{
-    Listener, Loaded, Membership, Payload, Position, Snapshot, SnapshotReceiver, StateStore,
-    TooNew, blocking, blocking::long, fail_stop,
+    ApplyObserver, LoadedState, Membership, Payload, Position, Snapshot, SnapshotReceiver,
+    StateStore, UnsupportedLevelError, blocking, blocking::run_long_work, fail_stop,
 };
 
 /// Entries after which sockets are served even if more are at hand: a long replay must not hold
 /// back the first answers.
-const ROUND_ENTRIES: usize = 64;
+const ROUND_ENTRIES_MAX: usize = 64;
 /// How a snapshot is cut when it is copied or sent.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// The machine where others may look at it, and how far it is.
-pub(crate) struct Applied {
+pub(crate) struct AppliedState {
     pub(crate) machine: RwLock<Machine>,
     /// The last entry that `machine` has taken in; moves only under its lock, so that both are of one
     /// moment to whoever holds it.
-    pub(crate) taken_in: AtomicU64,
+    pub(crate) machine_index: AtomicU64,
     /// What is published at the end of a round.
-    pub(crate) index: watch::Sender<u64>,
+    pub(crate) published_index: watch::Sender<u64>,
     /// The last entry that changed queue settings, documents such as tokens, or the routing table.
-    pub(crate) configured: watch::Sender<u64>,
+    pub(crate) config_index: watch::Sender<u64>,
     /// Set when the cluster goes beyond what this binary understands. Apply stands still before that
     /// entry from then on, and the process has to end.
-    pub(crate) too_new: watch::Sender<Option<TooNew>>,
+    pub(crate) unsupported_level: watch::Sender<Option<UnsupportedLevelError>>,
 }
 
 fn is_configuration(change: &Change) -> bool {
@@ -57,11 +57,11 @@ fn is_configuration(change: &Change) -> bool {
 }
 
 /// A snapshot on its way out of or into a state store.
-pub enum SnapshotTransfer {
+pub enum SnapshotHandle {
     /// Made before the first entry: there is nothing to carry.
     Empty,
     /// One of this node.
-    Built(Arc<dyn Snapshot>),
+    Local(Arc<dyn Snapshot>),
     /// One that came from the leader; complete and verified.
     Received {
         /// What holds it.
@@ -73,14 +73,14 @@ pub enum SnapshotTransfer {
 }
 
 /// A snapshot as openraft handles it.
-pub type RaftSnapshot = openraft::Snapshot<super::LeaderId, NodeId, Contact, SnapshotTransfer>;
+pub type RaftSnapshot = openraft::Snapshot<super::LeaderId, NodeId, MemberInfo, SnapshotHandle>;
 
 /// Applies committed entries: machine, then store, then listener.
 pub struct StateMachine {
-    applied: Arc<Applied>,
+    applied: Arc<AppliedState>,
     store: Arc<dyn StateStore>,
     // Never locked: it only makes the whole thing `Sync`, which openraft wants.
-    listener: Mutex<Box<dyn Listener>>,
+    observer: Mutex<Box<dyn ApplyObserver>>,
     position: Option<Position>,
     membership: Membership,
 }
@@ -91,108 +91,108 @@ impl StateMachine {
     /// # Errors
     ///
     /// The store cannot be read.
-    pub fn open(store: Arc<dyn StateStore>, listener: Box<dyn Listener>) -> io::Result<Self> {
+    pub fn open(store: Arc<dyn StateStore>, observer: Box<dyn ApplyObserver>) -> io::Result<Self> {
         let loaded = store.load()?;
         let index = loaded.applied.map_or(0, |position| position.index);
         let mut this = Self {
-            applied: Arc::new(Applied {
+            applied: Arc::new(AppliedState {
                 machine: RwLock::new(loaded.machine),
-                taken_in: AtomicU64::new(index),
-                index: watch::Sender::new(index),
-                configured: watch::Sender::new(0),
-                too_new: watch::Sender::new(None),
+                machine_index: AtomicU64::new(index),
+                published_index: watch::Sender::new(index),
+                config_index: watch::Sender::new(0),
+                unsupported_level: watch::Sender::new(None),
             }),
             store,
-            listener: Mutex::new(listener),
+            observer: Mutex::new(observer),
             position: loaded.applied,
             membership: loaded.membership,
         };
-        this.show_replaced();
+        this.notify_state_replaced();
         Ok(this)
     }
 
-    pub(crate) fn applied(&self) -> Arc<Applied> {
+    pub(crate) fn applied(&self) -> Arc<AppliedState> {
         self.applied.clone()
     }
 
     /// Looks at the machine between two entries.
-    pub(crate) fn look<R>(&self, look: impl FnOnce(&Machine) -> R) -> R {
-        look(&self.applied.machine.read())
+    pub(crate) fn with_machine<R>(&self, read: impl FnOnce(&Machine) -> R) -> R {
+        read(&self.applied.machine.read())
     }
 
-    fn show_replaced(&mut self) {
-        let listener = self.listener.get_mut();
-        listener.replaced(&self.applied.machine.read(), self.position);
-        listener.membership(&self.membership);
+    fn notify_state_replaced(&mut self) {
+        let observer = self.observer.get_mut();
+        observer.on_state_replaced(&self.applied.machine.read(), self.position);
+        observer.on_membership(&self.membership);
     }
 
     fn apply_one(&mut self, entry: Entry) -> io::Result<()> {
         let position = entry.position();
-        self.carry_out(position, entry.into_payload())
-            .map_err(|error| stop("recording an entry", error))?;
+        self.apply_payload(position, entry.into_payload())
+            .map_err(|error| stop_on_error("recording an entry", error))?;
         self.position = Some(position);
         Ok(())
     }
 
-    fn carry_out(
+    fn apply_payload(
         &mut self,
         position: Position,
-        payload: EntryPayload<Payload, NodeId, Contact>,
+        payload: EntryPayload<Payload, NodeId, MemberInfo>,
     ) -> io::Result<()> {
-        let listener = self.listener.get_mut();
+        let observer = self.observer.get_mut();
         match payload {
             EntryPayload::Blank => {
                 let machine = self.applied.machine.read();
                 self.applied
-                    .taken_in
+                    .machine_index
                     .store(position.index, Ordering::Relaxed);
                 self.store.record(position, None, &machine, Vec::new())
             }
             EntryPayload::Membership(membership) => {
-                let before = self.membership.members.len();
+                let members_before = self.membership.members.len();
                 self.membership = Membership {
                     position: Some(position),
                     ..Membership::from(&membership)
                 };
                 let machine = self.applied.machine.read();
                 self.applied
-                    .taken_in
+                    .machine_index
                     .store(position.index, Ordering::Relaxed);
-                let forgets =
-                    planted(Bug::RemovedMemberVotes) && self.membership.members.len() < before;
-                let stored = (!forgets).then_some(&self.membership);
+                let skip_store = planted(Bug::RemovedMemberVotes)
+                    && self.membership.members.len() < members_before;
+                let stored = (!skip_store).then_some(&self.membership);
                 self.store.record(position, stored, &machine, Vec::new())?;
-                listener.membership(&self.membership);
+                observer.on_membership(&self.membership);
                 Ok(())
             }
             EntryPayload::Normal(payload) => {
-                let at = payload.at;
-                let entries = entries(position, payload);
+                let timestamp = payload.timestamp;
+                let machine_entries = decode_entries(position, payload);
                 let mut work = || {
                     let mut machine = self.applied.machine.write();
                     let mut outcome = Outcome::default();
-                    for (nth, entry) in entries.iter().enumerate() {
+                    for (index, entry) in machine_entries.iter().enumerate() {
                         let next = machine.apply(entry);
-                        if nth == 0 {
+                        if index == 0 {
                             outcome = next;
                         } else {
                             outcome.append(next);
                         }
                     }
                     self.applied
-                        .taken_in
+                        .machine_index
                         .store(position.index, Ordering::Relaxed);
                     let changes = std::mem::take(&mut outcome.changes);
                     if changes.iter().any(is_configuration) {
-                        self.applied.configured.send_replace(position.index);
+                        self.applied.config_index.send_replace(position.index);
                     }
                     self.store.record(position, None, &machine, changes)?;
                     let machine = RwLockWriteGuard::downgrade(machine);
-                    listener.applied(position, at, outcome, &machine);
+                    observer.on_applied(position, timestamp, outcome, &machine);
                     Ok(())
                 };
-                if entries.iter().any(may_take_long) {
-                    long(work)
+                if machine_entries.iter().any(may_take_long) {
+                    run_long_work(work)
                 } else {
                     work()
                 }
@@ -204,39 +204,41 @@ impl StateMachine {
         &mut self,
         mut entries: impl Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
     ) -> io::Result<()> {
-        let mut in_round = 0;
+        let mut round_entries = 0;
         loop {
             let next = match entries.next().now_or_never() {
                 Some(next) => next,
                 None => {
                     self.end_round();
-                    in_round = 0;
+                    round_entries = 0;
                     entries.next().await
                 }
             };
             let Some(next) = next else { break };
             let (entry, responder) = next?;
-            if let Err(too_new) = understood(&entry) {
+            if let Err(level_error) = check_feature_level(&entry) {
                 self.end_round();
-                self.applied.too_new.send_replace(Some(too_new));
+                self.applied
+                    .unsupported_level
+                    .send_replace(Some(level_error));
                 // Neither applied nor recorded, so that a newer binary goes on from here.
                 pending::<()>().await;
             }
-            if !self.store.has_room() {
+            if !self.store.has_capacity() {
                 self.end_round();
                 self.store
-                    .room()
+                    .wait_for_capacity()
                     .await
-                    .map_err(|error| stop("writing the state", error))?;
+                    .map_err(|error| stop_on_error("writing the state", error))?;
             }
             self.apply_one(entry)?;
             if let Some(responder) = responder {
                 responder.send(());
             }
-            in_round += 1;
-            if in_round == ROUND_ENTRIES {
+            round_entries += 1;
+            if round_entries == ROUND_ENTRIES_MAX {
                 self.end_round();
-                in_round = 0;
+                round_entries = 0;
                 yield_now().await;
             }
         }
@@ -245,33 +247,36 @@ impl StateMachine {
     }
 
     /// A panic in the apply task would leave the rest of the process talking.
-    fn panicked(&self) -> io::Error {
-        let behind = self.position.unwrap_or_default();
-        stop(
+    fn stop_after_panic(&self) -> io::Error {
+        let last_applied = self.position.unwrap_or_default();
+        stop_on_error(
             "internal error",
-            io::Error::other(format!("panic after entry {behind}")),
+            io::Error::other(format!("panic after entry {last_applied}")),
         )
     }
 
     fn end_round(&mut self) {
         let index = self.position.map_or(0, |position| position.index);
-        let moved = self.applied.index.send_if_modified(|published| {
-            let moved = *published != index;
+        let advanced = self.applied.published_index.send_if_modified(|published| {
+            let advanced = *published != index;
             *published = index;
-            moved
+            advanced
         });
-        if moved {
-            self.listener.get_mut().round_over();
+        if advanced {
+            self.observer.get_mut().on_round_end();
         }
     }
 
     /// Writes a snapshot of this node into a receiver of the same store: how a state that is older
     /// than its newest snapshot catches up at start.
-    async fn copy(&self, snapshot: Arc<dyn Snapshot>) -> io::Result<Box<dyn SnapshotReceiver>> {
+    async fn copy_snapshot(
+        &self,
+        snapshot: Arc<dyn Snapshot>,
+    ) -> io::Result<Box<dyn SnapshotReceiver>> {
         let mut receiver = self.store.receive_snapshot()?;
         blocking(move || {
             for file in snapshot.files() {
-                receiver.begin(&file)?;
+                receiver.begin_file(&file)?;
                 let mut offset = 0;
                 while offset < file.len {
                     let chunk = snapshot.read(&file.name, offset, CHUNK_BYTES)?;
@@ -288,19 +293,15 @@ impl StateMachine {
         .await
     }
 
-    async fn install(
-        &mut self,
-        expected: Option<LogId>,
-        transfer: SnapshotTransfer,
-    ) -> io::Result<()> {
+    async fn install(&mut self, expected: Option<LogId>, handle: SnapshotHandle) -> io::Result<()> {
         let expected = Position::from(expected.ok_or(io::ErrorKind::InvalidData)?);
-        let (received, installed) = match transfer {
-            SnapshotTransfer::Received {
+        let (received, installed) = match handle {
+            SnapshotHandle::Received {
                 snapshot,
                 installed,
             } => (snapshot, Some(installed)),
-            SnapshotTransfer::Built(snapshot) => (self.copy(snapshot).await?, None),
-            SnapshotTransfer::Empty => return Err(io::ErrorKind::InvalidData.into()),
+            SnapshotHandle::Local(snapshot) => (self.copy_snapshot(snapshot).await?, None),
+            SnapshotHandle::Empty => return Err(io::ErrorKind::InvalidData.into()),
         };
         let loaded = self.store.install(received, expected).await?;
         if let Some(installed) = installed {
@@ -315,7 +316,7 @@ impl StateMachine {
         let old = {
             let mut machine = self.applied.machine.write();
             self.applied
-                .taken_in
+                .machine_index
                 .store(expected.index, Ordering::Relaxed);
             std::mem::replace(&mut *machine, loaded.machine)
         };
@@ -326,61 +327,61 @@ impl StateMachine {
         }));
         self.position = loaded.applied;
         self.membership = loaded.membership;
-        self.show_replaced();
+        self.notify_state_replaced();
         self.end_round();
         Ok(())
     }
 }
 
 /// Jobs that an entry may move before it counts as long: a few milliseconds.
-const LONG_JOBS: u64 = 5_000;
+const LONG_APPLY_JOBS: u64 = 5_000;
 
 /// Whether the work of an entry has no small bound: a kick moves as many jobs as it says, and an
 /// origin ends with all its sessions. Heartbeats must not wait for that.
 fn may_take_long(entry: &trellis_queue::Entry) -> bool {
     match &entry.content {
-        Content::Leader(commands) => commands
+        EntryContent::Leader(commands) => commands
             .iter()
             .any(|command| !matches!(command, LeaderCommand::Tick)),
-        Content::Batches(batches) => {
+        EntryContent::Batches(batches) => {
             let commands = batches.iter().flat_map(|batch| &batch.items);
-            let kicked: u64 = commands
+            let jobs: u64 = commands
                 .map(|item| match &item.command {
-                    Command::Kick { bound, .. } | Command::KickPortion { bound, .. } => {
+                    Command::Kick { bound, .. } | Command::KickChunk { bound, .. } => {
                         u64::from(*bound)
                     }
                     // Looks at every key, and may let all who wait have something.
-                    Command::SetQueue(_) | Command::DropQueue(_) => LONG_JOBS + 1,
+                    Command::SetQueue(_) | Command::DropQueue(_) => LONG_APPLY_JOBS + 1,
                     _ => 0,
                 })
                 .sum();
-            kicked > LONG_JOBS
+            jobs > LONG_APPLY_JOBS
         }
     }
 }
 
 /// Whether the cluster stays within what this binary understands. Every entry of a higher level stands
 /// behind the one that raised it.
-fn understood(entry: &Entry) -> Result<(), TooNew> {
+fn check_feature_level(entry: &Entry) -> Result<(), UnsupportedLevelError> {
     let EntryPayload::Normal(payload) = entry.payload() else {
         return Ok(());
     };
-    for raw in &payload.leader {
-        if let Ok(LeaderCommand::Set(Setting::FeatureLevel(level))) = decode_leader(raw) {
-            TooNew::check(level)?;
+    for raw in &payload.leader_commands {
+        if let Ok(LeaderCommand::Set(Setting::FeatureLevel(level))) = decode_leader_command(raw) {
+            UnsupportedLevelError::check(level)?;
         }
     }
     Ok(())
 }
 
-impl Loaded {
+impl LoadedState {
     /// Applies an entry of the log, for who looks at the state of a node that does not run.
     ///
     /// # Errors
     ///
     /// That the cluster went beyond what this binary understands.
-    pub fn replay(&mut self, entry: Entry) -> Result<(), TooNew> {
-        understood(&entry)?;
+    pub fn replay(&mut self, entry: Entry) -> Result<(), UnsupportedLevelError> {
+        check_feature_level(&entry)?;
         let position = entry.position();
         match entry.into_payload() {
             EntryPayload::Blank => {}
@@ -391,7 +392,7 @@ impl Loaded {
                 };
             }
             EntryPayload::Normal(payload) => {
-                for entry in entries(position, payload) {
+                for entry in decode_entries(position, payload) {
                     self.machine.apply(&entry);
                 }
             }
@@ -403,22 +404,22 @@ impl Loaded {
 
 /// What a payload asks of the machine: usually one entry. The leader's commands go before batches.
 /// What cannot be decoded, though a leader has let it pass, is left out by every node equally.
-fn entries(position: Position, payload: Payload) -> Vec<trellis_queue::Entry> {
+fn decode_entries(position: Position, payload: Payload) -> Vec<trellis_queue::Entry> {
     let Payload {
-        at,
+        timestamp,
         batches,
-        leader,
+        leader_commands,
     } = payload;
     let mut entries = Vec::with_capacity(1);
-    if !leader.is_empty() || batches.is_empty() {
-        let commands = leader.iter().filter_map(|raw| {
-            decode_leader(raw)
+    if !leader_commands.is_empty() || batches.is_empty() {
+        let commands = leader_commands.iter().filter_map(|raw| {
+            decode_leader_command(raw)
                 .inspect_err(|error| tracing::error!(%position, %error, "leader command rejected"))
                 .ok()
         });
         entries.push(trellis_queue::Entry {
-            at,
-            content: Content::Leader(commands.collect()),
+            timestamp,
+            content: EntryContent::Leader(commands.collect()),
         });
     }
     if !batches.is_empty() {
@@ -428,21 +429,21 @@ fn entries(position: Position, payload: Payload) -> Vec<trellis_queue::Entry> {
                 .ok()
         });
         entries.push(trellis_queue::Entry {
-            at,
-            content: Content::Batches(batches.collect()),
+            timestamp,
+            content: EntryContent::Batches(batches.collect()),
         });
     }
     entries
 }
 
 /// An error of the state store is a failed disk.
-fn stop(doing: &str, error: io::Error) -> io::Error {
-    fail_stop(format_args!("{doing}: {error}"));
+fn stop_on_error(operation: &str, error: io::Error) -> io::Error {
+    fail_stop(format_args!("{operation}: {error}"));
     error
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = SnapshotTransfer;
+    type SnapshotData = SnapshotHandle;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -454,10 +455,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let done = AssertUnwindSafe(self.apply_all(entries))
+        let result = AssertUnwindSafe(self.apply_all(entries))
             .catch_unwind()
             .await;
-        done.unwrap_or_else(|_| Err(self.panicked()))
+        result.unwrap_or_else(|_| Err(self.stop_after_panic()))
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
@@ -466,67 +467,67 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         // Called between applies: what is frozen here is exactly one position.
-        let frozen = self.position.map(|_| {
+        let pending = self.position.map(|_| {
             let machine = self.applied.machine.read();
             self.store.begin_snapshot(&machine)
         });
         SnapshotBuilder {
-            frozen: Mutex::new(frozen),
+            pending: Mutex::new(pending),
         }
     }
 
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<super::LeaderId, NodeId, Contact>,
-        snapshot: SnapshotTransfer,
+        meta: &SnapshotMeta<super::LeaderId, NodeId, MemberInfo>,
+        snapshot: SnapshotHandle,
     ) -> io::Result<()> {
-        let done = AssertUnwindSafe(self.install(meta.last_log_id, snapshot));
-        match done.catch_unwind().await {
-            Ok(done) => done.map_err(|error| stop("installing a snapshot", error)),
-            Err(_) => Err(self.panicked()),
+        let result = AssertUnwindSafe(self.install(meta.last_log_id, snapshot));
+        match result.catch_unwind().await {
+            Ok(result) => result.map_err(|error| stop_on_error("installing a snapshot", error)),
+            Err(_) => Err(self.stop_after_panic()),
         }
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         self.store
             .current_snapshot()
-            .and_then(|snapshot| snapshot.map(with_meta).transpose())
-            .map_err(|error| stop("reading the current snapshot", error))
+            .and_then(|snapshot| snapshot.map(to_raft_snapshot).transpose())
+            .map_err(|error| stop_on_error("reading the current snapshot", error))
     }
 }
 
 /// Writes down what was frozen between two applies, beside apply.
 pub struct SnapshotBuilder {
     // Never locked, like the listener. Nothing if there was no entry yet.
-    frozen: Mutex<Option<Frozen>>,
+    pending: Mutex<Option<PendingSnapshot>>,
 }
 
-type Frozen = io::Result<BoxFuture<'static, io::Result<Arc<dyn Snapshot>>>>;
+type PendingSnapshot = io::Result<BoxFuture<'static, io::Result<Arc<dyn Snapshot>>>>;
 
 impl SnapshotBuilder {
     async fn build(&mut self) -> io::Result<RaftSnapshot> {
-        match self.frozen.get_mut().take() {
-            Some(frozen) => with_meta(frozen?.await?),
+        match self.pending.get_mut().take() {
+            Some(pending) => to_raft_snapshot(pending?.await?),
             None => Ok(RaftSnapshot {
                 meta: SnapshotMeta::default(),
-                snapshot: SnapshotTransfer::Empty,
+                snapshot: SnapshotHandle::Empty,
             }),
         }
     }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = SnapshotTransfer;
+    type SnapshotData = SnapshotHandle;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         self.build()
             .await
-            .map_err(|error| stop("creating a snapshot", error))
+            .map_err(|error| stop_on_error("creating a snapshot", error))
     }
 }
 
 /// Design 10.4: position and membership come from the snapshot itself.
-fn with_meta(snapshot: Arc<dyn Snapshot>) -> io::Result<RaftSnapshot> {
+fn to_raft_snapshot(snapshot: Arc<dyn Snapshot>) -> io::Result<RaftSnapshot> {
     Ok(RaftSnapshot {
         meta: SnapshotMeta {
             last_log_id: Some(snapshot.position().into()),
@@ -535,6 +536,6 @@ fn with_meta(snapshot: Arc<dyn Snapshot>) -> io::Result<RaftSnapshot> {
                 .to_stored()
                 .map_err(io::Error::other)?,
         },
-        snapshot: SnapshotTransfer::Built(snapshot),
+        snapshot: SnapshotHandle::Local(snapshot),
     })
 }

@@ -7,18 +7,18 @@ use trellis_consensus::{ChangeError, ProposeError, ReadError, Role};
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
-use super::support::{Cluster, PATIENCE, eventually, puts};
+use super::support::{Cluster, TEST_TIMEOUT, eventually, put_batch};
 
 #[tokio::test(start_paused = true)]
 async fn when_the_leader_stops_another_takes_over_and_nothing_is_lost() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     cluster.put(10).await;
     let old = cluster.leader().await;
     cluster.stop(old).await;
     assert_ne!(cluster.leader().await, old);
     let index = cluster.put(10).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     let ready = |cluster: &Cluster, id| {
         cluster
             .node(id)
@@ -33,50 +33,60 @@ async fn when_the_leader_stops_another_takes_over_and_nothing_is_lost() {
 /// Several huge bodies at once keep every disk busy for longer than an election takes.
 #[tokio::test(start_paused = true)]
 async fn slow_disks_depose_no_leader_and_nothing_is_acknowledged_unsynced() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let leader = cluster.leader().await;
-    let term = cluster.roles()[&leader].leads().expect("it leads");
+    let term = cluster.roles()[&leader]
+        .leader_term()
+        .expect("the node is the leader");
     let consensus = cluster.node(leader).consensus.clone();
     let followers = cluster.nodes.iter().filter(|(id, _)| **id != leader);
     let disks: Vec<_> = followers.map(|(_, node)| node.log.clone()).collect();
     for disk in &disks {
         disk.hold_syncs(true);
     }
-    let payload = puts(1, 1, b"huge");
-    let mut receipt = Box::pin(consensus.propose(term, payload).await.expect("raft runs"));
+    let payload = put_batch(1, 1, b"huge");
+    let mut proposal = Box::pin(consensus.propose(term, payload).await.expect("raft runs"));
 
-    let until = tokio::time::Instant::now() + Duration::from_secs(2);
-    while tokio::time::Instant::now() < until {
-        let fate = timeout(Duration::from_millis(50), &mut receipt).await;
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
+    while tokio::time::Instant::now() < deadline {
+        let result = timeout(Duration::from_millis(50), &mut proposal).await;
         assert!(
-            fate.is_err(),
-            "applied without a majority of disks: {fate:?}"
+            result.is_err(),
+            "applied without a majority of disks: {result:?}"
         );
         assert_eq!(cluster.roles()[&leader], Role::Leader { term });
-        let age = consensus.quorum_ack_age().expect("it leads");
-        assert!(age < Duration::from_millis(500), "heard {age:?} ago");
+        let age = consensus.quorum_ack_age().expect("the node is the leader");
+        assert!(
+            age < Duration::from_millis(500),
+            "the last acknowledgement is {age:?} old"
+        );
     }
     assert!(consensus.read_index().await.is_ok(), "a read needs no disk");
 
     for disk in &disks {
         disk.hold_syncs(false);
     }
-    let index = timeout(PATIENCE, receipt).await.expect("an answer");
-    cluster.agree(index.expect("applied")).await;
+    let index = timeout(TEST_TIMEOUT, proposal)
+        .await
+        .expect("the proposal resolves");
+    cluster.wait_for_agreement(index.expect("applied")).await;
     cluster.shutdown().await;
 }
 
 /// Of a vote Raft tells without an entry. Nodes that took that for writes that do not move never
 /// stood again, when a candidate had gone silent with the votes of all in its hand.
 #[tokio::test(start_paused = true)]
-async fn a_vote_takes_nothing_back_of_what_was_written() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn writing_a_vote_does_not_reset_the_write_progress() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let index = cluster.put(10).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     let leader = cluster.leader().await;
-    let term = cluster.roles()[&leader].leads().expect("it leads") + 1;
+    let term = cluster.roles()[&leader]
+        .leader_term()
+        .expect("the node is the leader")
+        + 1;
     let mut others = (1..=3).filter(|id| *id != leader);
     let (voter, candidate) = (others.next().expect("one"), others.next().expect("two"));
     cluster.stop(leader).await;
@@ -85,7 +95,7 @@ async fn a_vote_takes_nothing_back_of_what_was_written() {
     let consensus = cluster.node(voter).consensus.clone();
     let last = consensus.last_log();
     assert!(last.is_some_and(|last| last.index >= index), "{last:?}");
-    assert_eq!(consensus.written(), last);
+    assert_eq!(consensus.write_progress(), last);
     let request = pb::VoteRequest {
         vote: Some(pb::Vote {
             term,
@@ -95,7 +105,7 @@ async fn a_vote_takes_nothing_back_of_what_was_written() {
         last_log: last.map(Into::into),
         leadership_transfer: true,
     };
-    let reply = consensus.front().vote(request).await.expect("raft runs");
+    let reply = consensus.inbound().vote(request).await.expect("raft runs");
     assert!(reply.granted, "{reply:?}");
     eventually("Raft tells of the vote alone", || {
         match consensus.flushed() {
@@ -104,18 +114,20 @@ async fn a_vote_takes_nothing_back_of_what_was_written() {
         }
     })
     .await;
-    assert_eq!(consensus.written(), last);
+    assert_eq!(consensus.write_progress(), last);
     cluster.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_a_majority_neither_reads_nor_writes() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let old = cluster.leader().await;
     let consensus = cluster.node(old).consensus.clone();
     assert!(consensus.read_index().await.is_ok());
-    let term = cluster.roles()[&old].leads().expect("it leads");
+    let term = cluster.roles()[&old]
+        .leader_term()
+        .expect("the node is the leader");
 
     cluster.network.isolate(NodeId(old));
     eventually("stale acknowledgement", || {
@@ -128,7 +140,7 @@ async fn a_leader_without_a_majority_neither_reads_nor_writes() {
     let read = consensus.read_index().await;
     assert_eq!(read, Err(ReadError::NoMajority));
     let write = consensus
-        .propose(term, puts(1, 1, b""))
+        .propose(term, put_batch(1, 1, b""))
         .await
         .expect("raft runs")
         .await;
@@ -139,7 +151,7 @@ async fn a_leader_without_a_majority_neither_reads_nor_writes() {
 
     // Followers do not answer reads either; they name the leader.
     let new = cluster.leader_other_than(&[old]).await;
-    cluster.network.mend();
+    cluster.network.heal();
     let follower = (1..=3).find(|id| *id != new).expect("three nodes");
     eventually("leader known to a follower", || {
         match cluster.roles()[&follower] {
@@ -159,20 +171,20 @@ async fn a_leader_without_a_majority_neither_reads_nor_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_is_handed_over_on_request() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn leadership_is_transferred_on_request() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let index = cluster.put(5).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     let old = cluster.leader().await;
-    let heir = (1..=3).find(|id| *id != old).expect("three nodes");
+    let transferee = (1..=3).find(|id| *id != old).expect("three nodes");
     cluster
         .node(old)
         .consensus
-        .transfer_leader(NodeId(heir))
+        .transfer_leader(NodeId(transferee))
         .await
-        .expect("it leads");
-    eventually("heir that leads", || match cluster.roles()[&heir] {
+        .expect("the node is the leader");
+    eventually("heir that leads", || match cluster.roles()[&transferee] {
         Role::Leader { .. } => Ok(()),
         _ => Err(format!("{:?}", cluster.roles())),
     })
@@ -186,82 +198,86 @@ async fn leadership_is_handed_over_on_request() {
         "{refused:?}"
     );
     let index = cluster.put(5).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_distrusts_its_state_refuses_to_take_over() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn a_diverged_node_refuses_a_leadership_transfer() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let old = cluster.leader().await;
-    let term = cluster.roles()[&old].leads().expect("it leads");
-    let heir = (1..=3).find(|id| *id != old).expect("three nodes");
-    cluster.node(heir).consensus.distrust_state();
+    let term = cluster.roles()[&old]
+        .leader_term()
+        .expect("the node is the leader");
+    let transferee = (1..=3).find(|id| *id != old).expect("three nodes");
+    cluster.node(transferee).consensus.mark_state_diverged();
     cluster
         .node(old)
         .consensus
-        .transfer_leader(NodeId(heir))
+        .transfer_leader(NodeId(transferee))
         .await
-        .expect("it knows nothing of that");
+        .expect("the leader does not know of the divergence");
     // Whoever leads next has had to be elected: a leader that hands over takes nothing more.
-    let leads = |role: &Role| role.leads().filter(|new| *new > term);
+    let later_term = |role: &Role| role.leader_term().filter(|new| *new > term);
     eventually("next leader", || {
         match cluster
             .roles()
             .iter()
-            .find(|(_, role)| leads(role).is_some())
+            .find(|(_, role)| later_term(role).is_some())
         {
-            Some((leader, _)) if *leader != heir => Ok(()),
+            Some((leader, _)) if *leader != transferee => Ok(()),
             other => Err(format!("{other:?} of {:?}", cluster.roles())),
         }
     })
     .await;
     let index = cluster.put(5).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_knows_the_leader_dead_stands_without_waiting() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn campaign_now_elects_a_follower_after_the_leader_stops() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let index = cluster.put(5).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     let old = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != old).expect("three nodes");
-    let term = cluster.roles()[&old].leads().expect("it leads");
+    let term = cluster.roles()[&old]
+        .leader_term()
+        .expect("the node is the leader");
     cluster.stop(old).await;
-    let asked = tokio::time::Instant::now();
+    let start = tokio::time::Instant::now();
     cluster
         .node(follower)
         .consensus
-        .stand_with_transfer_flag()
+        .campaign_now()
         .await
-        .expect("a sound log");
+        .expect("the log is synced");
     eventually("new leader", || match cluster.roles()[&follower] {
         Role::Leader { term: new } if new > term => Ok(()),
         _ => Err(format!("{:?}", cluster.roles())),
     })
     .await;
-    println!("leads {:?} after it stood", asked.elapsed());
+    println!("leads {:?} after it stood", start.elapsed());
     let index = cluster.put(1).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_talks_but_does_not_hear_is_replaced() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn a_leader_that_can_send_but_not_receive_is_replaced() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let old = cluster.leader().await;
     for other in (1..=3).filter(|id| *id != old) {
         cluster.network.cut(NodeId(other), NodeId(old));
     }
     let new = cluster.leader_other_than(&[old]).await;
     assert_ne!(new, old);
-    cluster.network.mend();
+    cluster.network.heal();
     let index = cluster.put(5).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;
 }

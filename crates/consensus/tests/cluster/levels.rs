@@ -1,41 +1,45 @@
 use std::sync::Arc;
 
 use tokio::time::timeout;
-use trellis_consensus::{BuildError, Consensus, ConsensusSettings, Payload, TooNew};
+use trellis_consensus::{BuildError, Consensus, ConsensusSettings, Payload, UnsupportedLevelError};
 use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Machine, Setting};
-use trellis_rpc::queue::encode_leader;
+use trellis_rpc::codec::encode_leader_command;
 use trellis_types::{NodeId, Timestamp};
 
-use super::support::{Cluster, PATIENCE};
+use super::support::{Cluster, TEST_TIMEOUT};
 
 /// An older binary that was put back after the cluster had gone on: it must neither misread entries
 /// nor write down that it has seen the raise, so that the newer one goes on where it stood.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn apply_stands_still_before_a_level_that_it_does_not_know() {
-    let mut cluster = Cluster::of(1).await;
-    cluster.open_origin().await;
+async fn apply_stops_before_an_unsupported_feature_level() {
+    let mut cluster = Cluster::with_nodes(1).await;
+    cluster.open_incarnation().await;
     let before = cluster.put(3).await;
-    let newer = TooNew {
-        cluster: FEATURE_LEVEL + 1,
+    let expected = UnsupportedLevelError {
+        cluster_level: FEATURE_LEVEL + 1,
     };
 
     let node = cluster.node(1);
-    let term = cluster.roles()[&1].leads().expect("it leads");
-    let raise = encode_leader(&LeaderCommand::Set(Setting::FeatureLevel(newer.cluster)));
+    let term = cluster.roles()[&1]
+        .leader_term()
+        .expect("the node is the leader");
+    let raise = encode_leader_command(&LeaderCommand::Set(Setting::FeatureLevel(
+        expected.cluster_level,
+    )));
     let payload = Payload {
-        at: Timestamp(9),
-        leader: vec![raise],
+        timestamp: Timestamp(9),
+        leader_commands: vec![raise],
         batches: vec![],
     };
-    let _receipt = node.consensus.propose(term, payload).await;
-    let met = timeout(PATIENCE, node.consensus.too_new()).await;
-    assert_eq!(met.expect("it is noticed"), newer);
+    let _proposal = node.consensus.propose(term, payload).await;
+    let reported = timeout(TEST_TIMEOUT, node.consensus.wait_for_unsupported_level()).await;
+    assert_eq!(reported.expect("the level is reported"), expected);
     assert_eq!(node.applied(), before);
     assert_eq!(node.consensus.with_machine(Machine::feature_level), 0);
 
     // The next start comes as far: when it replays the log, or when it learns what is committed.
     let (log, state) = (node.log.crash(), node.state.crash());
-    let again = Consensus::build(
+    let restarted = Consensus::build(
         ConsensusSettings::default(),
         NodeId(1),
         log,
@@ -43,16 +47,16 @@ async fn apply_stands_still_before_a_level_that_it_does_not_know() {
         cluster.network.transport(NodeId(1)),
         Box::new(()),
     );
-    let met = async {
-        match again.await {
+    let reported = async {
+        match restarted.await {
             Ok(consensus) => {
                 consensus.run();
-                consensus.too_new().await
+                consensus.wait_for_unsupported_level().await
             }
-            Err(BuildError::TooNew(met)) => met,
+            Err(BuildError::UnsupportedLevel(reported)) => reported,
             Err(error) => panic!("{error}"),
         }
     };
-    let met = timeout(PATIENCE, met).await;
-    assert_eq!(met.expect("no endless replay"), newer);
+    let reported = timeout(TEST_TIMEOUT, reported).await;
+    assert_eq!(reported.expect("the restart does not hang"), expected);
 }

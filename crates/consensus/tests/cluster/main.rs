@@ -9,19 +9,19 @@ mod support;
 use std::time::Duration;
 
 use bytes::Bytes;
-use support::{Cluster, PATIENCE, eventually, puts};
+use support::{Cluster, TEST_TIMEOUT, eventually, put_batch};
 use tokio::time::timeout;
 use trellis_consensus::{Payload, ProposeError, Role, StateStore};
-use trellis_queue::{Event, Fate, LeaderCommand};
-use trellis_rpc::queue::encode_leader;
+use trellis_queue::{BatchStatus, Event, LeaderCommand};
+use trellis_rpc::codec::encode_leader_command;
 use trellis_types::NodeId;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_elect_apply_in_order_and_agree() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let index = cluster.put(50).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
 
     for node in cluster.nodes.values() {
         assert_eq!(
@@ -29,8 +29,8 @@ async fn three_nodes_elect_apply_in_order_and_agree() {
                 .with_machine(|machine| machine.server().ready),
             50
         );
-        let heard = node.ear.0.lock();
-        let positions: Vec<_> = heard
+        let events = node.observer.0.lock();
+        let positions: Vec<_> = events
             .applied
             .iter()
             .map(|(position, _)| *position)
@@ -39,16 +39,16 @@ async fn three_nodes_elect_apply_in_order_and_agree() {
             positions.is_sorted_by(|a, b| a.index < b.index),
             "{positions:?}"
         );
-        assert!(heard.rounds > 0);
-        let carried_out = heard
+        assert!(events.rounds > 0);
+        let machine_events = events
             .applied
             .iter()
             .flat_map(|(_, outcome)| &outcome.events);
-        let seqs: Vec<_> = carried_out
+        let seqs: Vec<_> = machine_events
             .filter_map(|event| match event {
                 Event::Batch {
                     seq,
-                    fate: Fate::Applied(_),
+                    status: BatchStatus::Applied(_),
                     ..
                 } => Some(*seq),
                 _ => None,
@@ -56,7 +56,7 @@ async fn three_nodes_elect_apply_in_order_and_agree() {
             .collect();
         assert_eq!(seqs, (1..=50).collect::<Vec<_>>());
         assert!(
-            heard
+            events
                 .applied
                 .iter()
                 .all(|(_, outcome)| outcome.changes.is_empty())
@@ -66,15 +66,17 @@ async fn three_nodes_elect_apply_in_order_and_agree() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proposal_on_condition_of_a_former_term_is_refused() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn a_proposal_for_an_earlier_term_is_refused() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let old = cluster.leader().await;
-    let term = cluster.roles()[&old].leads().expect("it leads");
+    let term = cluster.roles()[&old]
+        .leader_term()
+        .expect("the node is the leader");
 
     let consensus = cluster.node(old).consensus.clone();
     let refused = consensus
-        .propose(term - 1, puts(1, 1, b""))
+        .propose(term - 1, put_batch(1, 1, b""))
         .await
         .expect("raft runs")
         .await;
@@ -86,14 +88,14 @@ async fn a_proposal_on_condition_of_a_former_term_is_refused() {
     // The network hides the leader; another leads; the old one comes back and hears of it.
     cluster.network.isolate(NodeId(old));
     cluster.leader_other_than(&[old]).await;
-    cluster.network.mend();
+    cluster.network.heal();
     eventually("step-down", || match cluster.roles()[&old] {
-        Role::Leader { term: still } if still == term => Err("it still leads".into()),
+        Role::Leader { term: current } if current == term => Err("it still leads".into()),
         _ => Ok(()),
     })
     .await;
     let refused = consensus
-        .propose(term, puts(1, 1, b""))
+        .propose(term, put_batch(1, 1, b""))
         .await
         .expect("raft runs")
         .await;
@@ -105,24 +107,28 @@ async fn a_proposal_on_condition_of_a_former_term_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_appended_when_raft_stops_has_an_unknown_fate() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn a_proposal_in_flight_at_shutdown_has_an_unknown_outcome() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let leader = cluster.leader().await;
     for node in cluster.nodes.values() {
         node.log.hold_syncs(true);
     }
-    let term = cluster.roles()[&leader].leads().expect("it leads");
+    let term = cluster.roles()[&leader]
+        .leader_term()
+        .expect("the node is the leader");
     let consensus = cluster.node(leader).consensus.clone();
-    let receipt = consensus
-        .propose(term, puts(1, 1, b""))
+    let proposal = consensus
+        .propose(term, put_batch(1, 1, b""))
         .await
         .expect("raft runs");
     consensus.shutdown().await;
-    let fate = timeout(PATIENCE, receipt).await.expect("an answer");
-    assert_eq!(fate, Err(ProposeError::Unknown));
+    let result = timeout(TEST_TIMEOUT, proposal)
+        .await
+        .expect("the proposal resolves");
+    assert_eq!(result, Err(ProposeError::OutcomeUnknown));
     assert!(matches!(
-        consensus.propose(term, puts(1, 1, b"")).await,
+        consensus.propose(term, put_batch(1, 1, b"")).await,
         Err(ProposeError::Stopped)
     ));
     cluster.shutdown().await;
@@ -130,25 +136,25 @@ async fn what_was_appended_when_raft_stops_has_an_unknown_fate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_power_cut_of_all_loses_nothing_that_was_acknowledged() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::with_nodes(3).await;
     for node in cluster.nodes.values() {
         // The mirrors stay far behind, and disks take their time.
         node.state.hold_windows(true);
         node.log.delay_syncs(Duration::from_millis(2));
     }
-    let behind: Vec<_> = cluster
+    let durable_before: Vec<_> = cluster
         .nodes
         .values()
-        .map(|node| node.state.written())
+        .map(|node| node.state.durable_position())
         .collect();
-    cluster.open_origin().await;
+    cluster.open_incarnation().await;
     cluster.put(20).await;
-    for (id, behind) in (1..=3).zip(behind) {
-        assert_eq!(cluster.node(id).state.written(), behind);
+    for (id, durable_before) in (1..=3).zip(durable_before) {
+        assert_eq!(cluster.node(id).state.durable_position(), durable_before);
         cluster.crash(id).await;
     }
     let index = cluster.put(1).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     let ready = cluster
         .node(1)
         .consensus
@@ -158,27 +164,27 @@ async fn a_power_cut_of_all_loses_nothing_that_was_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_mirror_never_holds_what_the_log_has_not() {
-    let mut cluster = Cluster::of(1).await;
-    cluster.open_origin().await;
+async fn the_stored_state_is_never_ahead_of_the_synced_log() {
+    let mut cluster = Cluster::with_nodes(1).await;
+    cluster.open_incarnation().await;
     let index = cluster.put(3).await;
     let node = cluster.node(1);
-    eventually("written mirror", || match node.state.written() {
+    eventually("written mirror", || match node.state.durable_position() {
         Some(written) if written.index >= index => Ok(()),
         written => Err(format!("{written:?}")),
     })
     .await;
     let flushed = node.consensus.flushed().expect("entries are durable");
-    assert!(node.state.written().expect("written").index <= flushed.index);
+    assert!(node.state.durable_position().expect("written").index <= flushed.index);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn before_it_runs_a_node_takes_no_part_but_knows_what_it_holds() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn before_run_a_node_rejects_messages_but_reports_its_recovered_state() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let index = cluster.put(3).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     let membership = cluster.node(3).consensus.membership();
     let (log, state) = (cluster.node(3).log.crash(), cluster.node(3).state.crash());
     cluster.stop(3).await;
@@ -190,14 +196,14 @@ async fn before_it_runs_a_node_takes_no_part_but_knows_what_it_holds() {
     assert_eq!(node.consensus.flushed().map(|last| last.index), Some(index));
     let refused = node
         .consensus
-        .front()
+        .inbound()
         .vote(Default::default())
         .await
         .expect_err("refused");
     assert_eq!(refused.code(), tonic::Code::Unavailable);
     assert!(
         node.consensus
-            .front()
+            .inbound()
             .append(futures::stream::empty())
             .is_err()
     );
@@ -205,21 +211,21 @@ async fn before_it_runs_a_node_takes_no_part_but_knows_what_it_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_no_leader_should_have_let_pass_is_refused_by_all_equally() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
-    let rubbish = Bytes::from_static(b"no batch at all");
-    let mut payload = puts(1, 1, b"x");
-    payload.batches.insert(0, rubbish.clone());
-    payload.leader.push(rubbish.clone());
+async fn all_nodes_skip_undecodable_batches_and_commands() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let garbage = Bytes::from_static(b"no batch at all");
+    let mut payload = put_batch(1, 1, b"x");
+    payload.batches.insert(0, garbage.clone());
+    payload.leader_commands.push(garbage.clone());
     let index = cluster.propose(payload).await;
-    cluster.agree(index).await;
-    let alone = Payload {
-        batches: vec![rubbish],
+    cluster.wait_for_agreement(index).await;
+    let only_garbage = Payload {
+        batches: vec![garbage],
         ..Payload::default()
     };
-    let index = cluster.propose(alone).await;
-    cluster.agree(index).await;
+    let index = cluster.propose(only_garbage).await;
+    cluster.wait_for_agreement(index).await;
     for node in cluster.nodes.values() {
         assert_eq!(
             node.consensus
@@ -231,48 +237,52 @@ async fn what_no_leader_should_have_let_pass_is_refused_by_all_equally() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_of_the_leader_are_carried_out_before_the_batches_beside_them() {
-    let mut cluster = Cluster::of(1).await;
-    let mut payload = puts(1, 1, b"x");
+async fn leader_commands_are_applied_before_the_batches_of_their_entry() {
+    let mut cluster = Cluster::with_nodes(1).await;
+    let mut payload = put_batch(1, 1, b"x");
     payload
-        .leader
-        .push(encode_leader(&LeaderCommand::OpenOrigin(support::origin())));
+        .leader_commands
+        .push(encode_leader_command(&LeaderCommand::OpenIncarnation(
+            support::incarnation(),
+        )));
     cluster.propose(payload).await;
     let ready = cluster
         .node(1)
         .consensus
         .with_machine(|machine| machine.server().ready);
-    assert_eq!(ready, 1, "the origin was opened first");
+    assert_eq!(ready, 1, "the incarnation was opened first");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn apply_waits_for_the_mirror_and_goes_on_when_it_has_room() {
-    let mut cluster = Cluster::of(1).await;
-    cluster.open_origin().await;
+async fn apply_waits_until_the_state_store_has_capacity() {
+    let mut cluster = Cluster::with_nodes(1).await;
+    cluster.open_incarnation().await;
     let before = cluster.put(1).await;
     let node = cluster.node(1);
-    let term = cluster.roles()[&1].leads().expect("the only one");
-    node.state.bound_windows(4);
+    let term = cluster.roles()[&1]
+        .leader_term()
+        .expect("the only node is the leader");
+    node.state.set_windows_max(4);
     node.state.hold_windows(true);
-    let mut receipts = Vec::new();
+    let mut proposals = Vec::new();
     for seq in 2..=20 {
-        receipts.push(
+        proposals.push(
             node.consensus
-                .propose(term, puts(seq, 1, b""))
+                .propose(term, put_batch(seq, 1, b""))
                 .await
                 .expect("raft runs"),
         );
     }
-    eventually("full windows", || match node.state.has_room() {
+    eventually("full windows", || match node.state.has_capacity() {
         false => Ok(()),
         true => Err(format!("{} applied", node.applied())),
     })
     .await;
     assert!(node.applied() <= before + 4);
     node.state.hold_windows(false);
-    for receipt in receipts {
-        timeout(PATIENCE, receipt)
+    for proposal in proposals {
+        timeout(TEST_TIMEOUT, proposal)
             .await
             .expect("in time")
             .expect("applied");

@@ -4,31 +4,31 @@ use std::collections::BTreeSet;
 
 use trellis_consensus::{
     Role, StateStore,
-    memory::{MemoryLog, MemoryState},
+    testing::{MemoryLog, MemoryState},
 };
 use trellis_types::NodeId;
 
 use super::support::{Cluster, eventually, member};
 
 #[tokio::test(start_paused = true)]
-async fn a_learner_far_behind_gets_a_snapshot_and_then_the_log() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn a_new_learner_gets_a_snapshot_and_then_the_log() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     let index = cluster.put(30).await;
     let leader = cluster.leader().await;
     let consensus = cluster.node(leader).consensus.clone();
 
-    consensus.snapshot().await;
+    consensus.trigger_snapshot().await;
     let snapshot = eventually("snapshot", || {
         let metrics = consensus.metrics();
         metrics
             .snapshot
-            .filter(|at| at.index >= index)
+            .filter(|position| position.index >= index)
             .ok_or_else(|| format!("{metrics:?}"))
     })
     .await;
     consensus.purge(snapshot.index).await;
-    eventually("purge", || match cluster.node(leader).log.span() {
+    eventually("purge", || match cluster.node(leader).log.index_range() {
         Some((first, _)) if first <= snapshot.index => Err(format!("log from {first}")),
         _ => Ok(()),
     })
@@ -38,12 +38,19 @@ async fn a_learner_far_behind_gets_a_snapshot_and_then_the_log() {
     consensus
         .add_learner(member(4))
         .await
-        .expect("a learner more");
+        .expect("the learner is added");
     let index = cluster.put(10).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     let newcomer = cluster.node(4);
     assert!(matches!(cluster.roles()[&4], Role::Learner { .. }));
-    assert!(newcomer.ear.0.lock().replaced.contains(&Some(snapshot)));
+    assert!(
+        newcomer
+            .observer
+            .0
+            .lock()
+            .replacements
+            .contains(&Some(snapshot))
+    );
     assert_eq!(newcomer.consensus.membership(), consensus.membership());
 
     // It was sent what it needs for its bodies, and survives on its own.
@@ -52,18 +59,18 @@ async fn a_learner_far_behind_gets_a_snapshot_and_then_the_log() {
             .peek_ready(&trellis_types::TubeName::default_tube())
             .expect("jobs are ready")
     });
-    let body = newcomer.state.bodies().owe(job, 4);
-    assert_eq!(body.ready().as_deref(), Some(&b"body"[..]));
+    let body = newcomer.state.bodies().pin_body(job, 4);
+    assert_eq!(body.in_memory().as_deref(), Some(&b"body"[..]));
     cluster.crash(4).await;
     let index = cluster.put(1).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_dead_voter_is_replaced_in_one_change() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     cluster.put(5).await;
     let leader = cluster.leader().await;
     let dead = (1..=3).find(|id| *id != leader).expect("three nodes");
@@ -74,13 +81,13 @@ async fn a_dead_voter_is_replaced_in_one_change() {
     consensus
         .add_learner(member(4))
         .await
-        .expect("a learner more");
+        .expect("the learner is added");
     eventually("learner that is level", || {
         let metrics = consensus.metrics();
-        let level = metrics.peers.iter().any(|peer| {
+        let caught_up = metrics.peers.iter().any(|peer| {
             peer.node == NodeId(4) && peer.matched.is_some() && peer.matched == metrics.last_log
         });
-        if level {
+        if caught_up {
             Ok(())
         } else {
             Err(format!("{metrics:?}"))
@@ -90,7 +97,7 @@ async fn a_dead_voter_is_replaced_in_one_change() {
     consensus
         .replace_voter(Some(NodeId(dead)), NodeId(4))
         .await
-        .expect("a change");
+        .expect("the voter is replaced");
 
     let expected: BTreeSet<_> = [1, 2, 3, 4]
         .into_iter()
@@ -108,44 +115,47 @@ async fn a_dead_voter_is_replaced_in_one_change() {
     consensus.finish_joint().await.expect("nothing to finish");
     assert_eq!(consensus.membership().voters, vec![expected]);
     let index = cluster.put(5).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;
 }
 
 /// Who still counted it could agree on something that the others never hear of (faults E40 and E41).
 #[tokio::test(start_paused = true)]
-async fn who_was_removed_counts_for_nobody_even_when_all_restart() {
-    let mut cluster = Cluster::of(3).await;
-    cluster.open_origin().await;
+async fn a_removed_voter_stays_removed_after_all_nodes_restart() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
     cluster.put(5).await;
     let leader = cluster.leader().await;
-    let gone = (1..=3).find(|id| *id != leader).expect("three nodes");
+    let removed = (1..=3).find(|id| *id != leader).expect("three nodes");
     let consensus = cluster.node(leader).consensus.clone();
-    consensus.remove(NodeId(gone)).await.expect("a change");
-    cluster.stop(gone).await;
+    consensus
+        .remove(NodeId(removed))
+        .await
+        .expect("the voter is removed");
+    cluster.stop(removed).await;
     let index = cluster.put(5).await;
-    cluster.agree(index).await;
+    cluster.wait_for_agreement(index).await;
 
-    let left: Vec<u64> = cluster.nodes.keys().copied().collect();
+    let remaining: Vec<u64> = cluster.nodes.keys().copied().collect();
     // What is in the state is not read from the log again.
-    for id in &left {
+    for id in &remaining {
         let state = &cluster.node(*id).state;
-        eventually("written state", || match state.written() {
+        eventually("written state", || match state.durable_position() {
             Some(written) if written.index >= index => Ok(()),
             written => Err(format!("{written:?} of {index}")),
         })
         .await;
     }
-    for id in &left {
+    for id in &remaining {
         cluster.crash(*id).await;
     }
     let index = cluster.put(1).await;
-    cluster.agree(index).await;
-    let expected: BTreeSet<_> = left.iter().copied().map(NodeId).collect();
-    for id in &left {
+    cluster.wait_for_agreement(index).await;
+    let expected: BTreeSet<_> = remaining.iter().copied().map(NodeId).collect();
+    for id in &remaining {
         let membership = cluster.node(*id).consensus.membership();
         assert_eq!(membership.voters, vec![expected.clone()], "node {id}");
-        assert!(!membership.members.contains_key(&NodeId(gone)));
+        assert!(!membership.members.contains_key(&NodeId(removed)));
     }
     cluster.shutdown().await;
 }

@@ -12,24 +12,31 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use trellis_consensus::{
-    Consensus, ConsensusSettings, Listener, Member, Membership, Payload, Position, ProposeError,
-    Receipt, Role, Transport,
-    memory::{LocalNetwork, MemoryLog, MemoryState},
+    ApplyObserver, Consensus, ConsensusSettings, Member, Membership, Payload, Position, Proposal,
+    ProposeError, Role, Transport,
+    testing::{LocalNetwork, MemoryLog, MemoryState},
 };
-use trellis_queue::{Batch, Command, Item, LeaderCommand, Machine, Outcome};
-use trellis_rpc::queue::{encode_batch, encode_leader};
-use trellis_types::{ConnectionId, NodeId, OriginId, Priority, Run, Seconds, Timestamp, TubeName};
+use trellis_queue::{Batch, BatchItem, Command, LeaderCommand, Machine, Outcome};
+use trellis_rpc::codec::{encode_batch, encode_leader_command};
+use trellis_types::{
+    ConnectionId, Epoch, IncarnationId, NodeId, Priority, Seconds, Timestamp, TubeName,
+};
 
 /// Nothing in a test takes longer, however busy the machine is.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until `look` finds what it looks for; tells what it saw last when patience ends.
-pub(crate) async fn eventually<T>(what: &str, mut look: impl FnMut() -> Result<T, String>) -> T {
-    let end = Instant::now() + PATIENCE;
+pub(crate) async fn eventually<T>(
+    description: &str,
+    mut poll: impl FnMut() -> Result<T, String>,
+) -> T {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        match look() {
+        match poll() {
             Ok(found) => return found,
-            Err(seen) if Instant::now() > end => panic!("no {what}; last seen: {seen}"),
+            Err(last_state) if Instant::now() > deadline => {
+                panic!("timed out waiting for: {description}; last state: {last_state}")
+            }
             Err(_) => sleep(Duration::from_millis(5)).await,
         }
     }
@@ -37,30 +44,30 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl FnMut() -> Result<T
 
 /// What a listener has heard.
 #[derive(Default)]
-pub(crate) struct Heard {
+pub(crate) struct ObservedEvents {
     pub(crate) applied: Vec<(Position, Outcome)>,
     pub(crate) memberships: Vec<Membership>,
-    pub(crate) replaced: Vec<Option<Position>>,
+    pub(crate) replacements: Vec<Option<Position>>,
     pub(crate) rounds: usize,
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Ear(pub(crate) Arc<Mutex<Heard>>);
+pub(crate) struct RecordingObserver(pub(crate) Arc<Mutex<ObservedEvents>>);
 
-impl Listener for Ear {
-    fn applied(&mut self, position: Position, _: Timestamp, outcome: Outcome, _: &Machine) {
+impl ApplyObserver for RecordingObserver {
+    fn on_applied(&mut self, position: Position, _: Timestamp, outcome: Outcome, _: &Machine) {
         self.0.lock().applied.push((position, outcome));
     }
 
-    fn membership(&mut self, membership: &Membership) {
+    fn on_membership(&mut self, membership: &Membership) {
         self.0.lock().memberships.push(membership.clone());
     }
 
-    fn replaced(&mut self, _: &Machine, position: Option<Position>) {
-        self.0.lock().replaced.push(position);
+    fn on_state_replaced(&mut self, _: &Machine, position: Option<Position>) {
+        self.0.lock().replacements.push(position);
     }
 
-    fn round_over(&mut self) {
+    fn on_round_end(&mut self) {
         self.0.lock().rounds += 1;
     }
 }
@@ -69,7 +76,7 @@ pub(crate) struct Node {
     pub(crate) consensus: Consensus,
     pub(crate) log: MemoryLog,
     pub(crate) state: MemoryState,
-    pub(crate) ear: Ear,
+    pub(crate) observer: RecordingObserver,
 }
 
 impl Node {
@@ -102,30 +109,30 @@ pub(crate) async fn build(
     state: MemoryState,
     transport: Arc<dyn Transport>,
 ) -> Node {
-    let ear = Ear::default();
+    let observer = RecordingObserver::default();
     let consensus = Consensus::build(
         ConsensusSettings::default(),
         NodeId(id),
         log.clone(),
         Arc::new(state.clone()),
         transport,
-        Box::new(ear.clone()),
+        Box::new(observer.clone()),
     )
     .await
-    .expect("a sound log and state");
+    .expect("the log and the state can be loaded");
     // So that every test has followers with and without delayed commit notices.
-    consensus.front().report_idle_with(move || id % 2 == 1);
+    consensus.inbound().report_idle_with(move || id % 2 == 1);
     Node {
         consensus,
         log,
         state,
-        ear,
+        observer,
     }
 }
 
 impl Cluster {
     /// Nodes 1 to `count`, formed and running.
-    pub(crate) async fn of(count: u64) -> Self {
+    pub(crate) async fn with_nodes(count: u64) -> Self {
         let mut cluster = Self::empty();
         for id in 1..=count {
             cluster
@@ -153,7 +160,7 @@ impl Cluster {
     pub(crate) async fn start(&mut self, id: u64, log: MemoryLog, state: MemoryState) {
         let node = build(id, log, state, self.network.transport(NodeId(id))).await;
         node.consensus.run();
-        self.network.attach(NodeId(id), node.consensus.front());
+        self.network.attach(NodeId(id), node.consensus.inbound());
         self.nodes.insert(id, node);
     }
 
@@ -183,13 +190,13 @@ impl Cluster {
         self.leader_other_than(&[]).await
     }
 
-    pub(crate) async fn leader_other_than(&self, not: &[u64]) -> u64 {
+    pub(crate) async fn leader_other_than(&self, excluded: &[u64]) -> u64 {
         eventually("leader", || {
             let roles = self.roles();
             roles
                 .iter()
-                .filter(|(id, _)| !not.contains(id))
-                .filter_map(|(id, role)| Some((role.leads()?, *id)))
+                .filter(|(id, _)| !excluded.contains(id))
+                .filter_map(|(id, role)| Some((role.leader_term()?, *id)))
                 .max()
                 .filter(|(_, id)| self.node(*id).consensus.quorum_ack_age().is_some())
                 .map(|(_, id)| id)
@@ -208,21 +215,21 @@ impl Cluster {
     /// Has `payload` applied by whoever leads, and tells where. Whose fate is unknown is proposed
     /// again: the machine knows a batch that it has seen.
     pub(crate) async fn propose(&self, payload: Payload) -> u64 {
-        let end = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             assert!(
-                Instant::now() < end,
-                "nobody takes it; roles: {:?}",
+                Instant::now() < deadline,
+                "no leader applied the proposal; roles: {:?}",
                 self.roles()
             );
             let leader = self.node(self.leader().await);
-            let Some(term) = leader.consensus.role().borrow().leads() else {
+            let Some(term) = leader.consensus.role().borrow().leader_term() else {
                 continue;
             };
             match leader.consensus.propose(term, payload.clone()).await {
-                Ok(receipt) => match self.fate(receipt).await {
+                Ok(proposal) => match self.await_proposal(proposal).await {
                     Ok(index) => return index,
-                    Err(ProposeError::NotLeader { .. } | ProposeError::Unknown) => {
+                    Err(ProposeError::NotLeader { .. } | ProposeError::OutcomeUnknown) => {
                         sleep(Duration::from_millis(10)).await;
                     }
                     Err(error) => panic!("{error}"),
@@ -232,16 +239,16 @@ impl Cluster {
         }
     }
 
-    async fn fate(&self, receipt: Receipt) -> Result<u64, ProposeError> {
-        let fate = timeout(PATIENCE, receipt).await;
-        fate.unwrap_or_else(|_| panic!("no fate; roles: {:?}", self.roles()))
+    async fn await_proposal(&self, proposal: Proposal) -> Result<u64, ProposeError> {
+        let result = timeout(TEST_TIMEOUT, proposal).await;
+        result.unwrap_or_else(|_| panic!("the proposal did not resolve; roles: {:?}", self.roles()))
     }
 
-    pub(crate) async fn open_origin(&mut self) {
-        let open = encode_leader(&LeaderCommand::OpenOrigin(origin()));
+    pub(crate) async fn open_incarnation(&mut self) {
+        let open = encode_leader_command(&LeaderCommand::OpenIncarnation(incarnation()));
         self.propose(Payload {
-            at: Timestamp(1),
-            leader: vec![open],
+            timestamp: Timestamp(1),
+            leader_commands: vec![open],
             batches: vec![],
         })
         .await;
@@ -251,27 +258,27 @@ impl Cluster {
     pub(crate) async fn put(&mut self, count: u64) -> u64 {
         let mut index = 0;
         for _ in 0..count {
-            index = self.propose(puts(self.next_seq, 1, b"body")).await;
+            index = self.propose(put_batch(self.next_seq, 1, b"body")).await;
             self.next_seq += 1;
         }
         index
     }
 
     /// Waits until all (of `ids`) hold the same state, at or after `index`.
-    pub(crate) async fn agree(&self, index: u64) {
+    pub(crate) async fn wait_for_agreement(&self, index: u64) {
         eventually("agreement", || {
-            let seen: Vec<_> = self
+            let states: Vec<_> = self
                 .nodes
                 .iter()
                 .map(|(id, node)| (*id, node.applied(), node.digest()))
                 .collect();
-            let digests: BTreeSet<_> = seen.iter().map(|(_, _, digest)| *digest).collect();
-            let reached = seen.iter().all(|(_, applied, _)| *applied >= index);
+            let digests: BTreeSet<_> = states.iter().map(|(_, _, digest)| *digest).collect();
+            let reached = states.iter().all(|(_, applied, _)| *applied >= index);
             if reached && digests.len() == 1 {
                 return Ok(());
             }
             Err(format!(
-                "(node, applied, digest): {seen:?}; roles {:?}",
+                "(node, applied, digest): {states:?}; roles {:?}",
                 self.roles()
             ))
         })
@@ -279,23 +286,23 @@ impl Cluster {
     }
 
     pub(crate) async fn shutdown(&mut self) {
-        self.network.mend();
+        self.network.heal();
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.stop(id).await;
         }
     }
 }
 
-pub(crate) fn origin() -> OriginId {
-    OriginId {
+pub(crate) fn incarnation() -> IncarnationId {
+    IncarnationId {
         node: NodeId(1),
-        run: Run(1),
+        epoch: Epoch(1),
     }
 }
 
 /// One batch of `count` puts.
-pub(crate) fn puts(seq: u64, count: u64, body: &'static [u8]) -> Payload {
-    let put = |connection| Item {
+pub(crate) fn put_batch(seq: u64, count: u64, body: &'static [u8]) -> Payload {
+    let put = |connection| BatchItem {
         connection: ConnectionId(connection),
         command: Command::Put {
             tube: TubeName::default_tube(),
@@ -306,13 +313,13 @@ pub(crate) fn puts(seq: u64, count: u64, body: &'static [u8]) -> Payload {
         },
     };
     let batch = Batch {
-        origin: origin(),
+        incarnation: incarnation(),
         seq,
         items: (1..=count).map(put).collect(),
     };
     Payload {
-        at: Timestamp(seq),
+        timestamp: Timestamp(seq),
         batches: vec![encode_batch(&batch)],
-        leader: vec![],
+        leader_commands: vec![],
     }
 }

@@ -8,27 +8,27 @@ use futures::FutureExt as _;
 use trellis_types::limits;
 use trellis_wire::adf::Encoding;
 
-use crate::websocket::{ReadError, WebSocket, protocol_error, unreadable};
+use crate::websocket::{ReadError, WebSocket, close_frame_for, protocol_error};
 
 /// Requests that are read before the first of them is carried out: those of one kind are one command.
-const AHEAD_MAX: usize = limits::MESSAGES_PER_COMMAND_MAX;
+const READ_AHEAD_FRAMES_MAX: usize = limits::MESSAGES_PER_COMMAND_MAX;
 /// Bytes of them.
-const AHEAD_BYTES_MAX: usize = 512 * 1024;
+const READ_AHEAD_BYTES_MAX: usize = 512 * 1024;
 
 /// What has arrived, and how the connection ends, if it does.
 #[derive(Default)]
-pub(super) struct Heard {
+pub(super) struct ReceivedFrames {
     pub(super) frames: Vec<Bytes>,
-    pub(super) end: Option<Option<CloseFrame>>,
+    pub(super) close: Option<Option<CloseFrame>>,
 }
 
 /// Takes along what has arrived by now.
-pub(super) fn hear(
+pub(super) fn read_available(
     encoding: Encoding,
     first: Option<Result<Message, ReadError>>,
     socket: &mut WebSocket,
-) -> Heard {
-    let mut heard = Heard::default();
+) -> ReceivedFrames {
+    let mut received = ReceivedFrames::default();
     let mut next = first;
     let mut bytes = 0;
     loop {
@@ -37,43 +37,48 @@ pub(super) fn hear(
             (Some(Ok(Message::Binary(frame))), Encoding::Binary) => Some(frame),
             (Some(Ok(Message::Ping(_) | Message::Pong(_))), _) => None,
             (Some(Ok(Message::Text(_) | Message::Binary(_))), _) => {
-                let why = "/queue/json requires text frames, and /queue/bin requires binary frames";
-                heard.end = Some(Some(protocol_error(why)));
-                return heard;
+                let reason =
+                    "/queue/json requires text frames, and /queue/bin requires binary frames";
+                received.close = Some(Some(protocol_error(reason)));
+                return received;
             }
             (Some(Err(error @ (ReadError::Overloaded | ReadError::TooSlow))), _) => {
-                heard.end = Some(Some(unreadable(error)));
-                return heard;
+                received.close = Some(Some(close_frame_for(error)));
+                return received;
             }
             (Some(Err(_)), _) => {
-                heard.end = Some(Some(protocol_error("the frame is invalid or too long")));
-                return heard;
+                received.close = Some(Some(protocol_error("the frame is invalid or too long")));
+                return received;
             }
             (Some(Ok(Message::Close(_))) | None, _) => {
-                heard.end = Some(None);
-                return heard;
+                received.close = Some(None);
+                return received;
             }
         };
         bytes += frame.as_ref().map_or(0, Bytes::len);
-        heard.frames.extend(frame);
-        if heard.frames.len() >= AHEAD_MAX || bytes >= AHEAD_BYTES_MAX {
-            return heard;
+        received.frames.extend(frame);
+        if received.frames.len() >= READ_AHEAD_FRAMES_MAX || bytes >= READ_AHEAD_BYTES_MAX {
+            return received;
         }
         match socket.recv().now_or_never() {
             Some(frame) => next = frame,
-            None => return heard,
+            None => return received,
         }
     }
 }
 
 /// Whether the client takes it.
-pub(super) async fn tell(encoding: Encoding, socket: &mut WebSocket, answer: Vec<u8>) -> bool {
+pub(super) async fn send_response(
+    encoding: Encoding,
+    socket: &mut WebSocket,
+    response: Vec<u8>,
+) -> bool {
     let message = match encoding {
-        Encoding::Json => String::from_utf8(answer).map_or_else(
+        Encoding::Json => String::from_utf8(response).map_or_else(
             |_| Message::Close(None),
-            |answer| Message::Text(answer.into()),
+            |response| Message::Text(response.into()),
         ),
-        Encoding::Binary => Message::Binary(answer.into()),
+        Encoding::Binary => Message::Binary(response.into()),
     };
     socket.send(message).await
 }

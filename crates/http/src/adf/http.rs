@@ -12,24 +12,24 @@ use trellis_service::{Caller, Permit, check_owner};
 use trellis_wire::adf::{Action, Encoding};
 
 use super::{
-    actions::{Outcome, manage, push, words},
-    state::Adf,
+    actions::{ActionResult, error_text, push, run_queue_action},
+    state::AdfState,
 };
 use crate::api::admission::refuse_unread;
 
 /// What stands behind the question mark.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Asked {
+pub(super) struct ActionQuery {
     queue: String,
     requestid: String,
 }
 
-pub(super) async fn ask(
-    State(adf): State<Adf>,
+pub(super) async fn serve_action(
+    State(adf): State<AdfState>,
     method: Method,
-    Path(address): Path<String>,
-    Query(asked): Query<Asked>,
+    Path(segment): Path<String>,
+    Query(query): Query<ActionQuery>,
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
     body: Body,
@@ -39,23 +39,23 @@ pub(super) async fn ask(
         Err(problem) => return refuse_unread(problem, &headers),
     };
     // The original server responds in JSON if there is no suffix.
-    let parts = match address.split_once('.').unwrap_or((&address, "json")) {
+    let parts = match segment.split_once('.').unwrap_or((&segment, "json")) {
         (action, "json") => Action::parse(action).zip(Some(Encoding::Json)),
         (action, "bin") => Action::parse(action).zip(Some(Encoding::Binary)),
         _ => None,
     };
     let Some((action, encoding)) = parts else {
-        let why = format!(
-            "/queue/{address} not found; expected /queue/ACTION.json or /queue/ACTION.bin\n"
+        let error = format!(
+            "/queue/{segment} not found; expected /queue/ACTION.json or /queue/ACTION.bin\n"
         );
-        return (StatusCode::NOT_FOUND, why).into_response();
+        return (StatusCode::NOT_FOUND, error).into_response();
     };
-    if action.pushes() && method != Method::POST {
-        let why = "a push must be a POST request with the message as its body\n";
+    if action.is_push() && method != Method::POST {
+        let error = "a push must be a POST request with the message as its body\n";
         return (
             StatusCode::METHOD_NOT_ALLOWED,
             [(header::ALLOW, "POST")],
-            why,
+            error,
         )
             .into_response();
     }
@@ -67,46 +67,53 @@ pub(super) async fn ask(
         )
             .into_response();
     }
-    let body = if action.pushes() { body } else { Bytes::new() };
+    let body = if action.is_push() { body } else { Bytes::new() };
     let mut memory = Permit::default();
-    let answer = match encoding.request(action, &asked.requestid, &asked.queue, body) {
-        Err(answer) => answer,
+    let response = match encoding.build_request(action, &query.requestid, &query.queue, body) {
+        Err(response) => response,
         Ok(request) => {
-            let said: Outcome = match action {
-                _ if let Err(why) = check_owner(&adf.local, &request.queue) => Err(why),
+            let result: ActionResult = match action {
+                _ if let Err(error) = check_owner(&adf.local, &request.queue) => Err(error),
                 Action::Pull => match (adf.local.reserve_connection(&caller))
                     .and_then(|slot| Ok((slot, adf.local.reserve_wait(&caller)?)))
                 {
-                    Ok(_waiting) => adf.pull(&caller, &request).await.map(|(done, permit)| {
+                    Ok(_waiting) => adf.pull(&caller, &request).await.map(|(success, permit)| {
                         memory = permit;
-                        done
+                        success
                     }),
-                    Err(problem) => Err(words(&problem, &request.queue)),
+                    Err(problem) => Err(error_text(&problem, &request.queue)),
                 },
                 Action::Delete | Action::LeftCancel | Action::RightCancel => {
-                    adf.finish(&request, action).await
+                    adf.settle(&request, action).await
                 }
-                _ if action.pushes() => {
-                    let said = push(&adf.local, &request.queue, &[&request]).await;
-                    said.into_iter()
+                _ if action.is_push() => {
+                    let result = push(&adf.local, &request.queue, &[&request]).await;
+                    result
+                        .into_iter()
                         .next()
                         .unwrap_or_else(|| Err("the push returned no result".to_owned()))
                 }
-                _ => manage(&adf.local, &caller, &request).await,
+                _ => run_queue_action(&adf.local, &caller, &request).await,
             };
-            match encoding.answer(&request, &said) {
-                Ok(answer) => answer,
-                Err(why) => {
-                    let why = Err(adf.unsayable(&request, why).await);
+            match encoding.encode_response(&request, &result) {
+                Ok(response) => response,
+                Err(error) => {
+                    let error = Err(adf.on_encoding_error(&request, error).await);
                     // Words can always be said.
-                    encoding.answer(&request, &why).unwrap_or_default()
+                    encoding
+                        .encode_response(&request, &error)
+                        .unwrap_or_default()
                 }
             }
         }
     };
-    let kind = match encoding {
+    let content_type = match encoding {
         Encoding::Json => "application/json",
         Encoding::Binary => "application/octet-stream",
     };
-    ([(header::CONTENT_TYPE, kind)], memory.attach(answer.into())).into_response()
+    (
+        [(header::CONTENT_TYPE, content_type)],
+        memory.attach(response.into()),
+    )
+        .into_response()
 }

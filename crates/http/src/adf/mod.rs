@@ -23,8 +23,8 @@ use crate::api::{
     port::ApiPort,
     settings::ApiSettings,
 };
-use state::Adf;
 pub use state::AdfSettings;
+use state::AdfState;
 
 impl ApiPort {
     /// Speaks Adf.QueueServer's protocol, and nothing else, for as long as the process lives.
@@ -42,19 +42,19 @@ impl ApiPort {
             .local()
             .clone();
         let authenticator = Authenticator::new(local.clone(), settings.access.clone());
-        let adf = Adf {
+        let adf = AdfState {
             admission: Admission::new(authenticator, &settings),
             local,
             settings: adf,
-            waiting: Arc::default(),
-            swept: Arc::default(),
+            waiting_ids: Arc::default(),
+            last_sweep: Arc::default(),
         };
         self.serve(routes(adf), settings.capacity.connections, settings.access)
             .await
     }
 }
 
-fn routes(adf: Adf) -> Router {
+fn routes(adf: AdfState) -> Router {
     Router::new()
         .route(
             "/queue/json",
@@ -64,11 +64,11 @@ fn routes(adf: Adf) -> Router {
             "/queue/bin",
             get(|client, caller, adf, upgrade| socket::open(Encoding::Binary, client, caller, adf, upgrade)),
         )
-        .route("/queue/{action}", get(http::ask).post(http::ask))
+        .route("/queue/{action}", get(http::serve_action).post(http::serve_action))
         .fallback(|| async {
-            let there_is = "not found; use /queue/json or /queue/bin for WebSockets, and /queue/ACTION.json or \
+            let help = "not found; use /queue/json or /queue/bin for WebSockets, and /queue/ACTION.json or \
                  /queue/ACTION.bin for HTTP\n";
-            (StatusCode::NOT_FOUND, there_is)
+            (StatusCode::NOT_FOUND, help)
         })
         .layer(middleware::from_fn_with_state(adf.admission.clone(), admit))
         .with_state(adf)

@@ -6,44 +6,47 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trellis_api::{Code, Problem};
-use trellis_node::Delivered;
-use trellis_push::Kind;
+use trellis_node::DeliveredMessage;
+use trellis_push::DeliveryKind;
 use trellis_queue::{
     Machine, Protocol,
-    managed::{DocumentKind, Phase, Pull},
+    managed::{DocumentKind, Phase, PullCommand},
 };
 use trellis_service::{
     Caller, LeaseGuard, LocalQueues, Permit, StateView, check_consumer, hash, read_body,
     recheck_consumer,
 };
 use trellis_types::{JobId, TubeName, limits};
-use trellis_wire::adf::{Action, Done, Request, Unsayable};
+use trellis_wire::adf::{Action, BodyEncodingError, Request, Success};
 
 use super::{
-    actions::{Delivery, Outcome, adopt, end, finish, is_no_queue, not_pulled, words},
-    state::Adf,
+    actions::{
+        ActionResult, Delivery, convert_tube, disposition_of, error_text, is_queue_not_found,
+        not_pulled_error, settle,
+    },
+    state::AdfState,
 };
 
 /// Between two looks for names whose deliveries are over.
-const SWEEP: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Names that one look forgets.
-const SWEPT_MAX: usize = 1_000;
+const SWEEP_RECORDS_MAX: usize = 1_000;
 
 /// What the cluster remembers of a pull.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Pulled {
+struct PullRecord {
     queue: TubeName,
     job: u64,
     attempt: u32,
 }
 
-impl Pulled {
-    fn read(value: &Bytes) -> Option<Self> {
+impl PullRecord {
+    fn decode(value: &Bytes) -> Option<Self> {
         serde_json::from_slice(value).ok()
     }
 
     /// Whether its delivery goes on.
-    fn is_live(&self, machine: &Machine) -> bool {
+    fn is_in_flight(&self, machine: &Machine) -> bool {
         let message = machine.message(JobId(self.job));
         message.is_some_and(|message| {
             message.phase == Phase::InFlight && message.attempt == self.attempt
@@ -58,191 +61,219 @@ impl Pulled {
     }
 }
 
-fn name_of(id: &str) -> String {
+fn document_name(id: &str) -> String {
     let [first, second] = hash("adf", id.as_bytes());
     format!("{first:016x}{second:016x}")
 }
 
 /// What is remembered under a request id, with its version, if its delivery goes on.
-async fn find(local: &LocalQueues, id: &str) -> Result<(u64, Option<Pulled>), Problem> {
-    let name = name_of(id);
-    let look = move |moment: &StateView<'_>| {
-        let document = moment.machine.document(DocumentKind::Pull, &name)?;
-        let pulled = Pulled::read(&document.value);
-        let pulled = pulled.filter(|pulled| pulled.is_live(moment.machine));
-        Some((document.version, pulled))
+async fn find_record(local: &LocalQueues, id: &str) -> Result<(u64, Option<PullRecord>), Problem> {
+    let name = document_name(id);
+    let read = move |replica: &StateView<'_>| {
+        let document = replica.machine.document(DocumentKind::Pull, &name)?;
+        let record = PullRecord::decode(&document.value);
+        let record = record.filter(|record| record.is_in_flight(replica.machine));
+        Some((document.version, record))
     };
-    Ok(local.read_linearizable(look).await?.unwrap_or_default())
+    Ok(local.read_linearizable(read).await?.unwrap_or_default())
 }
 
-async fn remember(
+async fn write_record(
     local: &LocalQueues,
     name: &str,
     version: u64,
-    pulled: Option<&Pulled>,
+    record: Option<&PullRecord>,
 ) -> Result<(), Problem> {
-    let value = pulled.map(|pulled| serde_json::to_vec(pulled).unwrap_or_default().into());
+    let value = record.map(|record| serde_json::to_vec(record).unwrap_or_default().into());
     local
         .replace_document(DocumentKind::Pull, name, version, value)
         .await
 }
 
-fn is_taken(id: &str) -> String {
+fn id_in_use_error(id: &str) -> String {
     format!("a pull with requestid {id:?} is still in progress")
 }
 
 /// That a request id waits at this node.
-struct Waits<'a>(&'a Adf, &'a str);
+struct WaitingIdGuard<'a>(&'a AdfState, &'a str);
 
-impl<'a> Waits<'a> {
-    fn new(adf: &'a Adf, id: &'a str) -> Option<Self> {
-        let is_new = adf.waiting.lock().insert(id.to_owned());
+impl<'a> WaitingIdGuard<'a> {
+    fn new(adf: &'a AdfState, id: &'a str) -> Option<Self> {
+        let is_new = adf.waiting_ids.lock().insert(id.to_owned());
         // Built only on success: dropping a guard takes the lock and removes the id.
         is_new.then(|| Self(adf, id))
     }
 }
 
-impl Drop for Waits<'_> {
+impl Drop for WaitingIdGuard<'_> {
     fn drop(&mut self) {
-        self.0.waiting.lock().remove(self.1);
+        self.0.waiting_ids.lock().remove(self.1);
     }
 }
 
-impl Adf {
+impl AdfState {
     /// Gets a message, or waits for one. The permit covers the memory of the response.
     pub(super) async fn pull(
         &self,
         caller: &Caller,
         request: &Request,
-    ) -> Result<(Done, Permit), String> {
-        let problem = |problem: Problem| words(&problem, &request.queue);
-        let taken = || is_taken(&request.id);
-        let _waits = Waits::new(self, &request.id).ok_or_else(taken)?;
-        let (_, live) = find(&self.local, &request.id).await.map_err(problem)?;
-        if live.is_some() {
-            return Err(taken());
+    ) -> Result<(Success, Permit), String> {
+        let problem = |problem: Problem| error_text(&problem, &request.queue);
+        let in_use = || id_in_use_error(&request.id);
+        let _waiting = WaitingIdGuard::new(self, &request.id).ok_or_else(in_use)?;
+        let (_, existing) = find_record(&self.local, &request.id)
+            .await
+            .map_err(problem)?;
+        if existing.is_some() {
+            return Err(in_use());
         }
-        let Some(came) = self.wait(caller, &request.queue).await.map_err(problem)? else {
+        let Some(delivered) = self
+            .wait_for_message(caller, &request.queue)
+            .await
+            .map_err(problem)?
+        else {
             return Err(format!("the queue {} is empty", request.queue));
         };
         let guard = LeaseGuard::new(&self.local, &request.queue, true);
-        let pulled = Pulled {
+        let record = PullRecord {
             queue: request.queue.clone(),
-            job: came.message.job.0,
-            attempt: came.message.attempt,
+            job: delivered.message.job.0,
+            attempt: delivered.message.attempt,
         };
         let body: Result<_, String> = async {
-            let bytes = came.body.bytes() as usize;
+            let bytes = delivered.body.bytes() as usize;
             let permit = self.local.reserve_delivery_memory(&request.queue, bytes);
             let permit = permit.await.map_err(problem)?;
-            self.note(request, &pulled).await?;
-            Ok((read_body(came.body).await.map_err(problem)?, permit))
+            self.record_pull(request, &record).await?;
+            Ok((read_body(delivered.body).await.map_err(problem)?, permit))
         }
         .await;
-        let release = [(pulled.delivery(), end(Action::LeftCancel))];
-        if body.is_ok() || finish(&self.local, &request.queue, release).await.is_ok() {
+        let release = [(record.delivery(), disposition_of(Action::LeftCancel))];
+        if body.is_ok() || settle(&self.local, &request.queue, release).await.is_ok() {
             guard.disarm();
         }
         let (body, permit) = body?;
-        let done = Done::Pulled {
+        let success = Success::Pulled {
             body,
-            duplications: pulled.attempt.saturating_sub(1),
-            message: pulled.job,
+            duplications: record.attempt.saturating_sub(1),
+            message_id: record.job,
         };
-        Ok((done, permit))
+        Ok((success, permit))
     }
 
     /// Remembers what a pull got, unless another one of that name was quicker.
-    async fn note(&self, request: &Request, pulled: &Pulled) -> Result<(), String> {
-        let problem = |problem: Problem| words(&problem, &request.queue);
+    async fn record_pull(&self, request: &Request, record: &PullRecord) -> Result<(), String> {
+        let problem = |problem: Problem| error_text(&problem, &request.queue);
         self.sweep();
         loop {
-            let (version, live) = find(&self.local, &request.id).await.map_err(problem)?;
-            if live.is_some() {
-                return Err(is_taken(&request.id));
+            let (version, existing) = find_record(&self.local, &request.id)
+                .await
+                .map_err(problem)?;
+            if existing.is_some() {
+                return Err(id_in_use_error(&request.id));
             }
-            match remember(&self.local, &name_of(&request.id), version, Some(pulled)).await {
+            match write_record(
+                &self.local,
+                &document_name(&request.id),
+                version,
+                Some(record),
+            )
+            .await
+            {
                 // Somebody forgot the old one, or took the name.
-                Err(why) if why.code() == Code::Conflict => {}
-                done => return done.map_err(problem),
+                Err(error) if error.code() == Code::Conflict => {}
+                result => return result.map_err(problem),
             }
         }
     }
 
-    async fn wait(&self, caller: &Caller, queue: &TubeName) -> Result<Option<Delivered>, Problem> {
-        check_consumer(&self.local, queue, Kind::Pull).await?;
-        let pull = Pull {
+    async fn wait_for_message(
+        &self,
+        caller: &Caller,
+        queue: &TubeName,
+    ) -> Result<Option<DeliveredMessage>, Problem> {
+        check_consumer(&self.local, queue, DeliveryKind::Pull).await?;
+        let pull = PullCommand {
             tube: queue.clone(),
-            max: 1,
+            messages_max: 1,
             bytes_max: limits::PULLED_BYTES_MAX,
             timeout: Some(self.settings.timeout),
             wait: Some(self.settings.wait),
             lease: true,
-            request: None,
-            only: None,
-            runs: false,
+            idempotency_key: None,
+            only_message: None,
+            consecutive: false,
             worker: Some(caller.as_worker(Protocol::Http)),
         };
-        let mut answer = self.local.execute(pull.clone()).await;
-        if answer.as_ref().is_err_and(is_no_queue) {
-            adopt(&self.local, queue).await?;
-            answer = self.local.execute(pull).await;
+        let mut result = self.local.execute(pull.clone()).await;
+        if result.as_ref().is_err_and(is_queue_not_found) {
+            convert_tube(&self.local, queue).await?;
+            result = self.local.execute(pull).await;
         }
-        let came = answer?;
-        recheck_consumer(&self.local, queue, &came).await?;
-        Ok(came.into_iter().next())
+        let delivered = result?;
+        recheck_consumer(&self.local, queue, &delivered).await?;
+        Ok(delivered.into_iter().next())
     }
 
     /// The message that was pulled can't be said in the client's encoding.
-    pub(super) async fn unsayable(&self, request: &Request, why: Unsayable) -> String {
-        match self.finish(request, Action::LeftCancel).await {
-            Ok(_) => why.to_string(),
-            Err(failed) => format!("{why}; the message will return to the queue later ({failed})"),
+    pub(super) async fn on_encoding_error(
+        &self,
+        request: &Request,
+        error: BodyEncodingError,
+    ) -> String {
+        match self.settle(request, Action::LeftCancel).await {
+            Ok(_) => error.to_string(),
+            Err(settle_error) => {
+                format!("{error}; the message will return to the queue later ({settle_error})")
+            }
         }
     }
 
     /// `delete`, `lcancel` and `rcancel`.
-    pub(super) async fn finish(&self, request: &Request, action: Action) -> Outcome {
-        let problem = |problem: Problem| words(&problem, &request.queue);
-        let (version, pulled) = find(&self.local, &request.id).await.map_err(problem)?;
-        let Some(pulled) = pulled.filter(|pulled| pulled.queue == request.queue) else {
-            return Err(not_pulled(&request.id));
+    pub(super) async fn settle(&self, request: &Request, action: Action) -> ActionResult {
+        let problem = |problem: Problem| error_text(&problem, &request.queue);
+        let (version, record) = find_record(&self.local, &request.id)
+            .await
+            .map_err(problem)?;
+        let Some(record) = record.filter(|record| record.queue == request.queue) else {
+            return Err(not_pulled_error(&request.id));
         };
-        let ends = [(pulled.delivery(), end(action))];
-        let finished = finish(&self.local, &pulled.queue, ends).await;
-        match finished.map_err(problem)?[..] {
+        let dispositions = [(record.delivery(), disposition_of(action))];
+        let settled = settle(&self.local, &record.queue, dispositions).await;
+        match settled.map_err(problem)?[..] {
             [true] => {
                 // What is left is forgotten later.
-                let _ = remember(&self.local, &name_of(&request.id), version, None).await;
-                Ok(Done::Plainly)
+                let _ = write_record(&self.local, &document_name(&request.id), version, None).await;
+                Ok(Success::Empty)
             }
-            _ => Err(not_pulled(&request.id)),
+            _ => Err(not_pulled_error(&request.id)),
         }
     }
 
     /// Forgets the names of pulls whose time was over, now and then.
     fn sweep(&self) {
         let now = Instant::now();
-        let mut swept = self.swept.lock();
-        if swept.is_some_and(|last| now.duration_since(last) < SWEEP) {
+        let mut last_sweep = self.last_sweep.lock();
+        if last_sweep.is_some_and(|last| now.duration_since(last) < SWEEP_INTERVAL) {
             return;
         }
-        *swept = Some(now);
+        *last_sweep = Some(now);
         let local = self.local.clone();
         tokio::spawn(async move {
-            let over = local.read_linearizable(|moment| {
-                let names = moment.machine.documents(DocumentKind::Pull);
-                let over = names.filter(|document| {
-                    let pulled = Pulled::read(&document.value);
-                    pulled.is_none_or(|pulled| !pulled.is_live(moment.machine))
+            let expired = local.read_linearizable(|replica| {
+                let documents = replica.machine.documents(DocumentKind::Pull);
+                let expired = documents.filter(|document| {
+                    let record = PullRecord::decode(&document.value);
+                    record.is_none_or(|record| !record.is_in_flight(replica.machine))
                 });
-                let over = over.take(SWEPT_MAX);
-                over.map(|document| (document.name.clone(), document.version))
+                let expired = expired.take(SWEEP_RECORDS_MAX);
+                expired
+                    .map(|document| (document.name.clone(), document.version))
                     .collect::<Vec<_>>()
             });
-            for (name, version) in over.await.unwrap_or_default() {
+            for (name, version) in expired.await.unwrap_or_default() {
                 // Another node may have been quicker, or the name is in use again.
-                let _ = remember(&local, &name, version, None).await;
+                let _ = write_record(&local, &name, version, None).await;
             }
         });
     }
@@ -255,7 +286,7 @@ mod tests {
     #[test]
     fn the_stored_format_is_unchanged() {
         let json = r#"{"queue":"q","job":41,"attempt":2}"#;
-        let pulled = Pulled::read(&json.into()).expect("a pull");
-        assert_eq!(serde_json::to_string(&pulled).expect("JSON"), json);
+        let record = PullRecord::decode(&json.into()).expect("a pull");
+        assert_eq!(serde_json::to_string(&record).expect("JSON"), json);
     }
 }

@@ -21,23 +21,23 @@ use tokio::{
     time::{Instant, interval_at},
 };
 use trellis_api::Problem;
-use trellis_node::{CommandError, Delivered, PullOutcome, Unanswered, Worker};
-use trellis_push::Kind;
-use trellis_queue::managed::{self, Refusal};
+use trellis_node::{CommandError, DeliveredMessage, PullOutcome, SubmitError, Worker};
+use trellis_push::DeliveryKind;
+use trellis_queue::managed::{self, QueueError};
 use trellis_service::{
     Caller, OpenSession, Overload, PING_INTERVAL, Permit, UNBUDGETED_BYTES, check_consumer,
     check_owner, command_problem, pull_until, read_body, recheck_consumer,
 };
 use trellis_types::{Seconds, TubeName, limits};
-use trellis_wire::adf::{Action, Done, Encoding, Misread, Request};
+use trellis_wire::adf::{Action, Encoding, Request, RequestError, Success};
 
 use super::{
     actions::{
-        Delivery, Outcome, adopt, end, finish, is_no_queue, manage, not_pulled, push, put_back,
-        words,
+        ActionResult, Delivery, convert_tube, disposition_of, error_text, is_queue_not_found,
+        not_pulled_error, push, return_to_front, run_queue_action, settle,
     },
-    frames::{hear, tell},
-    state::Adf,
+    frames::{read_available, send_response},
+    state::AdfState,
 };
 use crate::{
     api::admission::refuse,
@@ -50,13 +50,13 @@ const PULLS_MAX: usize = 1_000;
 /// Bytes of their request ids.
 const IDS_BYTES_MAX: usize = 1024 * 1024;
 /// A message without an end: only its connection ends a hold.
-const FOR_EVER: Seconds = Seconds(u32::MAX);
+const NO_TIMEOUT: Seconds = Seconds(u32::MAX);
 
 pub(super) async fn open(
     encoding: Encoding,
     ConnectInfo(client): ConnectInfo<listener::Connection>,
     Extension(caller): Extension<Caller>,
-    Extracted(adf): Extracted<Adf>,
+    Extracted(adf): Extracted<AdfState>,
     upgrade: Upgrade,
 ) -> Response {
     let slot = match adf.local.reserve_connection(&caller) {
@@ -67,57 +67,57 @@ pub(super) async fn open(
     let account = adf.admission.account(&caller);
     upgrade.accept(account, move |mut socket| async move {
         let _open = (OpenSession::register(), slot);
-        let mut connection = Connection::new(adf, caller, encoding);
-        if let Some(goodbye) = connection.serve(&mut socket).await {
-            socket.send(Message::Close(Some(goodbye))).await;
+        let mut connection = AdfConnection::new(adf, caller, encoding);
+        if let Some(close_frame) = connection.serve(&mut socket).await {
+            socket.send(Message::Close(Some(close_frame))).await;
         }
-        connection.leave().await;
+        connection.close().await;
         socket.finish_close().await;
     })
 }
 
-struct Connection {
-    adf: Adf,
+struct AdfConnection {
+    adf: AdfState,
     caller: Caller,
     encoding: Encoding,
     /// Those that are not finished, in the order in which they were asked.
-    pulls: BTreeMap<u64, Pull>,
-    last: u64,
+    pulls: BTreeMap<u64, PendingPull>,
+    last_pull_number: u64,
     waits: FuturesUnordered<BoxFuture<'static, (u64, PullOutcome)>>,
     /// Sessions in which nobody waits. They hold what was pulled in them.
-    free: Vec<Worker>,
+    idle_workers: Vec<Worker>,
     /// Ends all waits.
-    over: watch::Sender<bool>,
+    cancel: watch::Sender<bool>,
     /// This node lets its clients go: nothing new comes.
-    leaves: bool,
+    is_closing: bool,
 }
 
-struct Pull {
+struct PendingPull {
     request: Request,
-    state: State,
+    state: PullState,
     _slot: Permit,
     _id_memory: Permit,
 }
 
-enum State {
-    Waits,
+enum PullState {
+    Waiting,
     /// Its turn to be told comes when all have been told who asked before it in the same queue.
-    Came(Result<Box<Delivered>, String>),
-    Held(Delivery),
+    Completed(Result<Box<DeliveredMessage>, String>),
+    Reserved(Delivery),
 }
 
-impl Connection {
-    fn new(adf: Adf, caller: Caller, encoding: Encoding) -> Self {
+impl AdfConnection {
+    fn new(adf: AdfState, caller: Caller, encoding: Encoding) -> Self {
         Self {
             adf,
             caller,
             encoding,
             pulls: BTreeMap::new(),
-            last: 0,
+            last_pull_number: 0,
             waits: FuturesUnordered::new(),
-            free: Vec::new(),
-            over: watch::Sender::new(false),
-            leaves: false,
+            idle_workers: Vec::new(),
+            cancel: watch::Sender::new(false),
+            is_closing: false,
         }
     }
 
@@ -127,8 +127,8 @@ impl Connection {
         let mut closed = std::pin::pin!(local.closed());
         let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
-            let is_idle = |pull: &Pull| matches!(pull.state, State::Waits);
-            if self.leaves && self.pulls.values().all(is_idle) {
+            let is_waiting = |pull: &PendingPull| matches!(pull.state, PullState::Waiting);
+            if self.is_closing && self.pulls.values().all(is_waiting) {
                 return Some(going_away());
             }
             tokio::select! {
@@ -138,22 +138,22 @@ impl Connection {
                         return None;
                     }
                 }
-                Some((number, waited)) = self.waits.next(), if !self.waits.is_empty() => {
-                    self.came(number, waited).await;
+                Some((number, outcome)) = self.waits.next(), if !self.waits.is_empty() => {
+                    self.on_wait_ended(number, outcome).await;
                 }
                 frame = socket.recv() => {
-                    let heard = hear(self.encoding, frame, socket);
-                    for answer in self.carry_out(&heard.frames).await {
-                        let answer = match answer {
-                            Ok(answer) => answer,
-                            Err(why) => return Some(protocol_error(why)),
+                    let received = read_available(self.encoding, frame, socket);
+                    for response in self.execute_frames(&received.frames).await {
+                        let response = match response {
+                            Ok(response) => response,
+                            Err(error) => return Some(protocol_error(error)),
                         };
-                        if !tell(self.encoding, socket, answer).await {
+                        if !send_response(self.encoding, socket, response).await {
                             return None;
                         }
                     }
-                    if let Some(end) = heard.end {
-                        return end;
+                    if let Some(close) = received.close {
+                        return close;
                     }
                 }
             }
@@ -164,259 +164,266 @@ impl Connection {
     }
 
     /// The answers, in order; an error ends the connection.
-    async fn carry_out(&mut self, frames: &[Bytes]) -> Vec<Result<Vec<u8>, &'static str>> {
-        let mut answers = Vec::with_capacity(frames.len());
-        let mut rest = frames
+    async fn execute_frames(&mut self, frames: &[Bytes]) -> Vec<Result<Vec<u8>, &'static str>> {
+        let mut responses = Vec::with_capacity(frames.len());
+        let mut requests = frames
             .iter()
-            .map(|frame| self.encoding.read(frame))
+            .map(|frame| self.encoding.decode_request(frame))
             .collect::<Vec<_>>()
             .into_iter()
             .peekable();
-        while let Some(next) = rest.next() {
+        while let Some(next) = requests.next() {
             let request = match next {
                 Ok(request) => request,
-                Err(Misread::Answer(answer)) => {
-                    answers.push(Ok(answer));
+                Err(RequestError::Invalid(response)) => {
+                    responses.push(Ok(response));
                     continue;
                 }
-                Err(Misread::Unreadable(why)) => {
-                    answers.push(Err(why));
+                Err(RequestError::Unreadable(error)) => {
+                    responses.push(Err(error));
                     break;
                 }
             };
-            let mut alike = vec![request];
+            let mut batch = vec![request];
             while let Some(Ok(next)) =
-                rest.next_if(|next| next.as_ref().is_ok_and(|next| go_together(&alike[0], next)))
+                requests.next_if(|next| next.as_ref().is_ok_and(|next| can_batch(&batch[0], next)))
             {
-                alike.push(next);
+                batch.push(next);
             }
-            let said = match alike[0].action {
-                _ if let Err(why) = check_owner(&self.adf.local, &alike[0].queue) => {
-                    vec![Err(why); alike.len()]
+            let results = match batch[0].action {
+                _ if let Err(error) = check_owner(&self.adf.local, &batch[0].queue) => {
+                    vec![Err(error); batch.len()]
                 }
                 Action::LeftPush | Action::RightPush => {
-                    let pushes: Vec<_> = alike.iter().collect();
-                    push(&self.adf.local, &alike[0].queue, &pushes).await
+                    let pushes: Vec<_> = batch.iter().collect();
+                    push(&self.adf.local, &batch[0].queue, &pushes).await
                 }
                 Action::Delete | Action::LeftCancel | Action::RightCancel => {
-                    self.finish(&alike).await
+                    self.settle(&batch).await
                 }
-                Action::Pull => match self.pull(&alike[0]).await {
+                Action::Pull => match self.start_pull(&batch[0]).await {
                     Ok(()) => continue,
-                    Err(why) => vec![Err(why)],
+                    Err(error) => vec![Err(error)],
                 },
-                _ => vec![manage(&self.adf.local, &self.caller, &alike[0]).await],
+                _ => vec![run_queue_action(&self.adf.local, &self.caller, &batch[0]).await],
             };
-            for (request, said) in alike.iter().zip(&said) {
+            for (request, results) in batch.iter().zip(&results) {
                 // Only a pulled message could be unsayable.
-                answers.extend(self.encoding.answer(request, said).ok().map(Ok));
+                responses.extend(self.encoding.encode_response(request, results).ok().map(Ok));
             }
         }
-        answers
+        responses
     }
 
     /// Gets in line.
-    async fn pull(&mut self, request: &Request) -> Result<(), String> {
+    async fn start_pull(&mut self, request: &Request) -> Result<(), String> {
         let id = &request.id;
         if self.pulls.values().any(|pull| pull.request.id == *id) {
             return Err(format!(
                 "a pull with requestid {id:?} is still in progress on this connection"
             ));
         }
-        let ids: usize = self.pulls.values().map(|pull| pull.request.id.len()).sum();
-        if self.pulls.len() >= PULLS_MAX || ids + id.len() > IDS_BYTES_MAX {
-            let most = PULLS_MAX;
+        let id_bytes: usize = self.pulls.values().map(|pull| pull.request.id.len()).sum();
+        if self.pulls.len() >= PULLS_MAX || id_bytes + id.len() > IDS_BYTES_MAX {
+            let limit = PULLS_MAX;
             return Err(format!(
-                "this connection has reached the limit of {most} pulls: finish some first"
+                "this connection has reached the limit of {limit} pulls: finish some first"
             ));
         }
-        if self.leaves {
+        if self.is_closing {
             return Err(
                 "this node is disconnecting its clients: connect to another node".to_owned(),
             );
         }
-        check_consumer(&self.adf.local, &request.queue, Kind::Pull)
+        check_consumer(&self.adf.local, &request.queue, DeliveryKind::Pull)
             .await
-            .map_err(|why| words(&why, &request.queue))?;
+            .map_err(|error| error_text(&error, &request.queue))?;
         let slot = self
             .adf
             .local
             .reserve_wait(&self.caller)
-            .map_err(|why| words(&why, &request.queue))?;
+            .map_err(|error| error_text(&error, &request.queue))?;
         // A binary request ID can have 64 KiB, and is kept until the pull is finished.
         let id_memory = match id.len() {
             ..=UNBUDGETED_BYTES => Some(Permit::default()),
             bytes => {
                 let account = self.adf.admission.account(&self.caller);
-                account.budget.try_reserve(&account.client, bytes)
+                account.budget.try_reserve(&account.owner, bytes)
             }
         };
         let id_memory = id_memory.ok_or_else(|| {
-            let why = Overload::Requests.refuse(&self.caller.address());
-            words(&why, &request.queue)
+            let error = Overload::Requests.refuse(&self.caller.address());
+            error_text(&error, &request.queue)
         })?;
-        let command = command(&self.caller, &request.queue);
-        let worker = match self.free.pop() {
+        let command = pull_command(&self.caller, &request.queue);
+        let worker = match self.idle_workers.pop() {
             Some(worker) => Ok(worker),
-            None => match self.adf.local.worker(&command).await {
-                Err(why) if is_no_queue(&why) => match adopt(&self.adf.local, &request.queue).await
-                {
-                    Ok(()) => self.adf.local.worker(&command).await,
-                    Err(why) => Err(why),
-                },
+            None => match self.adf.local.open_worker(&command).await {
+                Err(error) if is_queue_not_found(&error) => {
+                    match convert_tube(&self.adf.local, &request.queue).await {
+                        Ok(()) => self.adf.local.open_worker(&command).await,
+                        Err(error) => Err(error),
+                    }
+                }
                 worker => worker,
             },
         };
-        let worker = worker.map_err(|why| words(&why, &request.queue))?;
-        self.last += 1;
-        let pull = Pull {
+        let worker = worker.map_err(|error| error_text(&error, &request.queue))?;
+        self.last_pull_number += 1;
+        let pull = PendingPull {
             request: request.clone(),
-            state: State::Waits,
+            state: PullState::Waiting,
             _slot: slot,
             _id_memory: id_memory,
         };
-        self.pulls.insert(self.last, pull);
-        self.begin(self.last, worker, command).await;
+        self.pulls.insert(self.last_pull_number, pull);
+        self.start_wait(self.last_pull_number, worker, command)
+            .await;
         Ok(())
     }
 
-    async fn begin(&mut self, number: u64, worker: Worker, command: managed::Pull) {
-        let over = self.over.subscribe();
-        let waiting = pull_until(worker, command, over).map(move |waited| (number, waited));
+    async fn start_wait(&mut self, number: u64, worker: Worker, command: managed::PullCommand) {
+        let cancel = self.cancel.subscribe();
+        let waiting = pull_until(worker, command, cancel).map(move |outcome| (number, outcome));
         let mut waiting = waiting.boxed();
         // Looked at once it is in line: who asks later comes later.
         match futures::poll!(&mut waiting) {
-            std::task::Poll::Ready(waited) => self.waits.push(future::ready(waited).boxed()),
+            std::task::Poll::Ready(outcome) => self.waits.push(future::ready(outcome).boxed()),
             std::task::Poll::Pending => self.waits.push(waiting),
         }
     }
 
     /// A wait has ended.
-    async fn came(&mut self, number: u64, (worker, answer): PullOutcome) {
+    async fn on_wait_ended(&mut self, number: u64, (worker, result): PullOutcome) {
         let Some(queue) = self
             .pulls
             .get(&number)
             .map(|pull| pull.request.queue.clone())
         else {
-            self.free.extend(worker);
+            self.idle_workers.extend(worker);
             return;
         };
-        let state = match answer {
-            Ok(came) => match recheck_consumer(&self.adf.local, &queue, &came).await {
+        let state = match result {
+            Ok(delivered) => match recheck_consumer(&self.adf.local, &queue, &delivered).await {
                 Ok(()) => {
-                    let came = came.into_iter().next().map(Box::new);
-                    came.ok_or_else(|| format!("the queue {queue} is empty"))
+                    let delivered = delivered.into_iter().next().map(Box::new);
+                    delivered.ok_or_else(|| format!("the queue {queue} is empty"))
                 }
-                Err(why) => Err(words(&why, &queue)),
+                Err(error) => Err(error_text(&error, &queue)),
             },
-            Err(CommandError::Refused(Refusal::NoQueue)) => {
-                match (adopt(&self.adf.local, &queue).await, worker) {
+            Err(CommandError::Refused(QueueError::NoQueue)) => {
+                match (convert_tube(&self.adf.local, &queue).await, worker) {
                     (Ok(()), Some(worker)) => {
                         return self
-                            .begin(number, worker, command(&self.caller, &queue))
+                            .start_wait(number, worker, pull_command(&self.caller, &queue))
                             .await;
                     }
-                    (adopted, worker) => {
-                        self.free.extend(worker);
-                        let why = adopted.err().unwrap_or_else(Problem::unexpected);
-                        self.set(number, State::Came(Err(words(&why, &queue))));
+                    (converted, worker) => {
+                        self.idle_workers.extend(worker);
+                        let error = converted.err().unwrap_or_else(Problem::unexpected);
+                        self.set_state(
+                            number,
+                            PullState::Completed(Err(error_text(&error, &queue))),
+                        );
                         return;
                     }
                 }
             }
 
-            Err(CommandError::Unanswered(Unanswered::Unknown)) => {
+            Err(CommandError::Submit(SubmitError::OutcomeUnknown)) => {
                 // The session is over, and the client is not told: it asks again elsewhere. Others of this queue are not held
                 // up by it.
                 self.pulls.remove(&number);
-                self.leaves = true;
+                self.is_closing = true;
                 return;
             }
-            Err(why) => Err(words(&command_problem(why), &queue)),
+            Err(error) => Err(error_text(&command_problem(error), &queue)),
         };
-        self.free.extend(worker);
-        self.set(number, State::Came(state));
+        self.idle_workers.extend(worker);
+        self.set_state(number, PullState::Completed(state));
     }
 
-    fn set(&mut self, number: u64, state: State) {
+    fn set_state(&mut self, number: u64, state: PullState) {
         if let Some(pull) = self.pulls.get_mut(&number) {
             pull.state = state;
         }
     }
 
     /// The next pull whose client can be told: those of one queue are, in the order in which they were asked.
-    fn next(&self) -> Option<u64> {
-        let mut waited_for = HashSet::new();
+    fn next_deliverable(&self) -> Option<u64> {
+        let mut blocked_queues = HashSet::new();
         let found = self.pulls.iter().find(|(_, pull)| match pull.state {
-            State::Waits => {
-                waited_for.insert(&pull.request.queue);
+            PullState::Waiting => {
+                blocked_queues.insert(&pull.request.queue);
                 false
             }
-            State::Came(_) => !waited_for.contains(&pull.request.queue),
-            State::Held(_) => false,
+            PullState::Completed(_) => !blocked_queues.contains(&pull.request.queue),
+            PullState::Reserved(_) => false,
         });
         found.map(|(number, _)| *number)
     }
 
     /// Tells clients what has come; false if this one takes nothing.
     async fn deliver(&mut self, socket: &mut WebSocket) -> bool {
-        while let Some(number) = self.next() {
+        while let Some(number) = self.next_deliverable() {
             let Some(mut pull) = self.pulls.remove(&number) else {
                 return true;
             };
-            let (came, request) = (pull.state, pull.request.clone());
-            let State::Came(came) = came else {
+            let (delivered, request) = (pull.state, pull.request.clone());
+            let PullState::Completed(delivered) = delivered else {
                 return true;
             };
-            let (delivery, said, _room) = match came {
-                Err(why) => (None, Err(why), None),
-                Ok(came) => {
+            let (delivery, result, _permit) = match delivered {
+                Err(error) => (None, Err(error), None),
+                Ok(delivered) => {
                     let delivery = Delivery {
-                        job: came.message.job,
-                        attempt: came.message.attempt,
+                        job: delivered.message.job,
+                        attempt: delivered.message.attempt,
                     };
                     // Until it has left, it is in memory.
-                    let room = self
+                    let permit = self
                         .adf
                         .local
-                        .reserve_delivery_memory(&request.queue, came.body.bytes() as usize)
+                        .reserve_delivery_memory(&request.queue, delivered.body.bytes() as usize)
                         .await;
-                    let body = match &room {
-                        Ok(_) => read_body(came.body).await,
+                    let body = match &permit {
+                        Ok(_) => read_body(delivered.body).await,
                         Err(overloaded) => Err(overloaded.clone()),
                     };
-                    let said = match body {
-                        Ok(body) => Ok(Done::Pulled {
+                    let result = match body {
+                        Ok(body) => Ok(Success::Pulled {
                             body,
                             duplications: delivery.attempt.saturating_sub(1),
-                            message: delivery.job.0,
+                            message_id: delivery.job.0,
                         }),
-                        Err(why) => Err(words(&why, &request.queue)),
+                        Err(error) => Err(error_text(&error, &request.queue)),
                     };
-                    (Some(delivery), said, room.ok())
+                    (Some(delivery), result, permit.ok())
                 }
             };
-            let answer = match self.encoding.answer(&request, &said) {
-                Ok(answer) if said.is_ok() => {
-                    pull.state = delivery.map_or(State::Waits, State::Held);
+            let response = match self.encoding.encode_response(&request, &result) {
+                Ok(response) if result.is_ok() => {
+                    pull.state = delivery.map_or(PullState::Waiting, PullState::Reserved);
                     self.pulls.insert(number, pull);
-                    answer
+                    response
                 }
-                unsaid => {
+                encoded => {
                     if let Some(delivery) = delivery {
-                        put_back(&self.adf.local, &request.queue, &[delivery]).await;
+                        return_to_front(&self.adf.local, &request.queue, &[delivery]).await;
                     }
-                    match unsaid {
+                    match encoded {
                         Ok(failure) => failure,
                         // Words can always be said.
-                        Err(why) => {
-                            let why: Outcome = Err(why.to_string());
-                            self.encoding.answer(&request, &why).unwrap_or_default()
+                        Err(error) => {
+                            let error: ActionResult = Err(error.to_string());
+                            self.encoding
+                                .encode_response(&request, &error)
+                                .unwrap_or_default()
                         }
                     }
                 }
             };
-            if !tell(self.encoding, socket, answer).await {
+            if !send_response(self.encoding, socket, response).await {
                 return false;
             }
         }
@@ -424,106 +431,109 @@ impl Connection {
     }
 
     /// `delete`, `lcancel` and `rcancel`, in their order.
-    async fn finish(&mut self, requests: &[Request]) -> Vec<Outcome> {
-        let mut named = HashSet::new();
+    async fn settle(&mut self, requests: &[Request]) -> Vec<ActionResult> {
+        let mut matched = HashSet::new();
         let found: Vec<_> = requests
             .iter()
             .map(|request| {
                 let found = self.pulls.iter().find_map(|(number, pull)| {
-                    let is_meant =
+                    let is_match =
                         pull.request.id == request.id && pull.request.queue == request.queue;
                     match pull.state {
-                        State::Held(delivery) if is_meant => Some((*number, delivery)),
+                        PullState::Reserved(delivery) if is_match => Some((*number, delivery)),
                         _ => None,
                     }
                 });
                 // The second of two is too late.
-                found.filter(|(number, _)| named.insert(*number))
+                found.filter(|(number, _)| matched.insert(*number))
             })
             .collect();
-        let ends = found.iter().zip(requests).filter_map(|(found, request)| {
+        let dispositions = found.iter().zip(requests).filter_map(|(found, request)| {
             let (_, delivery) = (*found)?;
-            Some((delivery, end(request.action)))
+            Some((delivery, disposition_of(request.action)))
         });
         let queue = &requests[0].queue;
-        let finished = match named.is_empty() {
+        let settled = match matched.is_empty() {
             true => Ok(Vec::new()),
-            false => finish(&self.adf.local, queue, ends).await,
+            false => settle(&self.adf.local, queue, dispositions).await,
         };
-        let mut finished = finished.map(Vec::into_iter);
-        let said = found.iter().zip(requests).map(|(found, request)| {
+        let mut settled = settled.map(Vec::into_iter);
+        let results = found.iter().zip(requests).map(|(found, request)| {
             let Some((number, _)) = found else {
-                return Err(not_pulled(&request.id));
+                return Err(not_pulled_error(&request.id));
             };
-            match &mut finished {
+            match &mut settled {
                 // It may be tried again.
-                Err(why) => Err(words(why, queue)),
-                Ok(finished) => {
+                Err(error) => Err(error_text(error, queue)),
+                Ok(settled) => {
                     self.pulls.remove(number);
-                    match finished.next() {
-                        Some(true) => Ok(Done::Plainly),
-                        _ => Err(not_pulled(&request.id)),
+                    match settled.next() {
+                        Some(true) => Ok(Success::Empty),
+                        _ => Err(not_pulled_error(&request.id)),
                     }
                 }
             }
         });
-        said.collect()
+        results.collect()
     }
 
     /// The client is gone: all that it has returns to the left ends, in the order that it had.
-    async fn leave(mut self) {
-        self.over.send_replace(true);
-        while let Some((number, (worker, answer))) = self.waits.next().await {
-            self.free.extend(worker);
-            if let Ok(came) = answer
-                && let Some(came) = came.into_iter().next()
+    async fn close(mut self) {
+        self.cancel.send_replace(true);
+        while let Some((number, (worker, result))) = self.waits.next().await {
+            self.idle_workers.extend(worker);
+            if let Ok(delivered) = result
+                && let Some(delivered) = delivered.into_iter().next()
             {
-                self.set(number, State::Came(Ok(Box::new(came))));
+                self.set_state(number, PullState::Completed(Ok(Box::new(delivered))));
             }
         }
-        let mut held: BTreeMap<&TubeName, Vec<Delivery>> = BTreeMap::new();
+        let mut reserved: BTreeMap<&TubeName, Vec<Delivery>> = BTreeMap::new();
         for pull in self.pulls.values() {
             let delivery = match &pull.state {
-                State::Held(delivery) => *delivery,
-                State::Came(Ok(came)) => Delivery {
-                    job: came.message.job,
-                    attempt: came.message.attempt,
+                PullState::Reserved(delivery) => *delivery,
+                PullState::Completed(Ok(delivered)) => Delivery {
+                    job: delivered.message.job,
+                    attempt: delivered.message.attempt,
                 },
                 _ => continue,
             };
-            held.entry(&pull.request.queue).or_default().push(delivery);
+            reserved
+                .entry(&pull.request.queue)
+                .or_default()
+                .push(delivery);
         }
-        for (queue, messages) in held {
-            put_back(&self.adf.local, queue, &messages).await;
+        for (queue, messages) in reserved {
+            return_to_front(&self.adf.local, queue, &messages).await;
         }
         // Only now do its sessions end.
     }
 }
 
 /// Whether two requests can be one command.
-fn go_together(one: &Request, next: &Request) -> bool {
-    let finishes = |action| {
+fn can_batch(first: &Request, next: &Request) -> bool {
+    let is_settlement = |action| {
         matches!(
             action,
             Action::Delete | Action::LeftCancel | Action::RightCancel
         )
     };
-    let are_alike = (one.action.pushes() && next.action.pushes())
-        || (finishes(one.action) && finishes(next.action));
-    are_alike && one.queue == next.queue
+    let is_same_kind = (first.action.is_push() && next.action.is_push())
+        || (is_settlement(first.action) && is_settlement(next.action));
+    is_same_kind && first.queue == next.queue
 }
 
-fn command(caller: &Caller, queue: &TubeName) -> managed::Pull {
-    managed::Pull {
+fn pull_command(caller: &Caller, queue: &TubeName) -> managed::PullCommand {
+    managed::PullCommand {
         tube: queue.clone(),
-        max: 1,
+        messages_max: 1,
         bytes_max: limits::PULLED_BYTES_MAX,
-        timeout: Some(FOR_EVER),
+        timeout: Some(NO_TIMEOUT),
         wait: None,
         lease: false,
-        request: None,
-        only: None,
-        runs: false,
+        idempotency_key: None,
+        only_message: None,
+        consecutive: false,
         worker: Some(caller.as_worker(trellis_queue::Protocol::WebSocket)),
     }
 }

@@ -19,12 +19,12 @@ pub struct AdfSettings {
 
 /// The state that all routes share.
 #[derive(Clone)]
-pub(super) struct Adf {
+pub(super) struct AdfState {
     pub(super) admission: Admission,
     pub(super) local: LocalQueues,
     pub(super) settings: AdfSettings,
     /// The request IDs of HTTP pulls that are waiting at this node.
-    pub(super) waiting: Arc<Mutex<HashSet<String>>>,
+    pub(super) waiting_ids: Arc<Mutex<HashSet<String>>>,
     /// When the records of expired pulls were last deleted.
-    pub(super) swept: Arc<Mutex<Option<Instant>>>,
+    pub(super) last_sweep: Arc<Mutex<Option<Instant>>>,
 }

@@ -9,31 +9,31 @@ use axum::{
     response::Response,
 };
 use trellis_api::Problem;
-use trellis_service::{AccessControl, AuditEntry, Denied, Permission};
+use trellis_service::{AccessControl, AuditEntry, Permission, PermissionError};
 
 use super::actions::error_response;
 use crate::{
-    browser::{cross_site, is_address, is_from_page, unknown_host},
+    browser::{cross_site_header, disallowed_host, is_from_page, is_ip_or_localhost},
     listener::Connection,
 };
 
 /// Refuses requests of foreign web pages. Applies to all routes, so that none can omit it.
-pub(crate) async fn refuse_foreign_pages(request: Request, next: Next) -> Response {
+pub(crate) async fn refuse_cross_origin(request: Request, next: Next) -> Response {
     let headers = request.headers();
     // A foreign page cannot read the response to a link. Under a rebound name, it can.
     let is_link = request.method().is_safe() && request.uri().path() != "/v1/backup";
-    let page = match cross_site(headers) {
-        Some(page) => (!is_link).then_some(page),
+    let offending_header = match cross_site_header(headers) {
+        Some(offending_header) => (!is_link).then_some(offending_header),
         // Monitoring calls this port by name, so only pages are held to an address.
         None if is_from_page(headers) => {
-            unknown_host(headers, &[]).map(|name| format!("Host: {name}"))
+            disallowed_host(headers, &[]).map(|name| format!("Host: {name}"))
         }
         None => None,
     };
-    match page {
-        Some(page) => {
-            let why = format!("cross-origin requests ({page}) are not allowed");
-            error_response(StatusCode::FORBIDDEN, &why, false)
+    match offending_header {
+        Some(offending_header) => {
+            let reason = format!("cross-origin requests ({offending_header}) are not allowed");
+            error_response(StatusCode::FORBIDDEN, &reason, false)
         }
         None => next.run(request).await,
     }
@@ -47,8 +47,8 @@ pub(crate) async fn require_admin(
     next: Next,
 ) -> Response {
     let caller = control.caller(connection.address, request.headers());
-    if let Err(refused) = caller.check(Permission::Cluster) {
-        return deny(refused);
+    if let Err(error) = caller.check(Permission::Cluster) {
+        return deny(error);
     }
     // Logged in advance, because some of these requests stop the process.
     let operation = format!("{} {}", request.method(), request.uri().path());
@@ -65,7 +65,7 @@ pub(crate) async fn require_backup(
 ) -> Response {
     match check_backup(&control, connection.address, request.headers()) {
         Ok(()) => next.run(request).await,
-        Err(refused) => deny(refused),
+        Err(error) => deny(error),
     }
 }
 
@@ -73,14 +73,14 @@ fn check_backup(
     control: &AccessControl,
     address: SocketAddr,
     headers: &HeaderMap,
-) -> Result<(), Denied> {
+) -> Result<(), PermissionError> {
     let is_direct = headers
         .get(header::HOST)
-        .is_none_or(|host| host.to_str().is_ok_and(is_address));
+        .is_none_or(|host| host.to_str().is_ok_and(is_ip_or_localhost));
     control.check_backup(address, headers, is_direct)
 }
 
-fn deny(denied: Denied) -> Response {
+fn deny(denied: PermissionError) -> Response {
     let problem = Problem::from(denied);
     let mut response = error_response(problem.status(), problem.detail(), false);
     if problem.status() == StatusCode::UNAUTHORIZED {
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn without_tokens_only_local_programs_get_a_backup() {
-        let asks = |address: &str, headers: &[(&'static str, &'static str)]| {
+        let is_allowed = |address: &str, headers: &[(&'static str, &'static str)]| {
             let headers = headers.iter().map(|(name, value)| {
                 let name = header::HeaderName::from_static(name);
                 (name, HeaderValue::from_static(value))
@@ -106,11 +106,20 @@ mod tests {
             let control = AccessControl::default();
             check_backup(&control, address, &headers.collect()).is_ok()
         };
-        assert!(asks("127.0.0.1:5", &[("host", "127.0.0.1:11302")]));
-        assert!(asks("[::1]:5", &[("host", "[::1]:11302")]));
-        assert!(asks("[::ffff:127.0.0.1]:5", &[("host", "localhost:11302")]));
-        assert!(!asks("10.0.0.1:5", &[("host", "127.0.0.1")]));
-        assert!(!asks("127.0.0.1:5", &[("x-forwarded-for", "10.0.0.1")]));
-        assert!(!asks("127.0.0.1:5", &[("host", "page.example:11302")]));
+        assert!(is_allowed("127.0.0.1:5", &[("host", "127.0.0.1:11302")]));
+        assert!(is_allowed("[::1]:5", &[("host", "[::1]:11302")]));
+        assert!(is_allowed(
+            "[::ffff:127.0.0.1]:5",
+            &[("host", "localhost:11302")]
+        ));
+        assert!(!is_allowed("10.0.0.1:5", &[("host", "127.0.0.1")]));
+        assert!(!is_allowed(
+            "127.0.0.1:5",
+            &[("x-forwarded-for", "10.0.0.1")]
+        ));
+        assert!(!is_allowed(
+            "127.0.0.1:5",
+            &[("host", "page.example:11302")]
+        ));
     }
 }

@@ -11,10 +11,10 @@ use axum::{
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use tokio::task::JoinError;
-use trellis_node::Members;
-use trellis_node::membership::Refused;
+use trellis_node::ClusterHandle;
+use trellis_node::membership::AdminError;
 
-use super::view::View;
+use super::state::AdminState;
 
 /// After this time the request fails, but the change continues. Adding a member does not wait for it to become a voter.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,29 +57,29 @@ pub(crate) struct RemovalQuery {
     force: bool,
 }
 
-pub(crate) async fn status(State(view): State<View>) -> Response {
-    match view.members.get() {
-        Some(members) => Json(members.status()).into_response(),
-        None => match view.quarantine_reason() {
-            Some(why) => {
+pub(crate) async fn status(State(state): State<AdminState>) -> Response {
+    match state.cluster.get() {
+        Some(cluster) => Json(cluster.status()).into_response(),
+        None => match state.quarantine_reason() {
+            Some(reason) => {
                 let status = json!({
-                    "name": view.name,
+                    "name": state.name,
                     "stage": "quarantined",
                     "ready": false,
-                    "not_ready": [format!("quarantined: {why}")],
-                    "quarantined": why,
+                    "not_ready": [format!("quarantined: {reason}")],
+                    "quarantined": reason,
                 });
                 Json(status).into_response()
             }
-            None => starting(&view),
+            None => not_started_response(&state),
         },
     }
 }
 
-pub(crate) async fn members(State(view): State<View>) -> Response {
-    match view.members.get() {
-        Some(members) => Json(json!({ "members": members.status().members })).into_response(),
-        None => starting(&view),
+pub(crate) async fn list_members(State(state): State<AdminState>) -> Response {
+    match state.cluster.get() {
+        Some(cluster) => Json(json!({ "members": cluster.status().members })).into_response(),
+        None => not_started_response(&state),
     }
 }
 
@@ -92,112 +92,124 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
     async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
         match Json::from_request(request, state).await {
             Ok(Json(body)) => Ok(Self(body)),
-            Err(why) => Err(error_response(why.status(), &why.body_text(), false)),
+            Err(rejection) => Err(error_response(
+                rejection.status(),
+                &rejection.body_text(),
+                false,
+            )),
         }
     }
 }
 
-pub(crate) async fn add(State(view): State<View>, JsonBody(new): JsonBody<NewMember>) -> Response {
-    change(
-        &view,
-        |members| async move { members.add(&new.address).await },
-    )
+pub(crate) async fn add_member(
+    State(state): State<AdminState>,
+    JsonBody(body): JsonBody<NewMember>,
+) -> Response {
+    run_change(&state, |cluster| async move {
+        cluster.add_member(&body.address).await
+    })
     .await
 }
 
-pub(crate) async fn remove(
-    State(view): State<View>,
+pub(crate) async fn remove_member(
+    State(state): State<AdminState>,
     Path(member): Path<String>,
     Query(query): Query<RemovalQuery>,
 ) -> Response {
-    change(&view, |members| async move {
-        members.remove(&member, query.force).await
+    run_change(&state, |cluster| async move {
+        cluster.remove_member(&member, query.force).await
     })
     .await
 }
 
 pub(crate) async fn transfer_leader(
-    State(view): State<View>,
+    State(state): State<AdminState>,
     JsonBody(body): JsonBody<Transfer>,
 ) -> Response {
-    change(&view, |members| async move {
-        members.transfer_leader(body.to.as_deref()).await
+    run_change(&state, |cluster| async move {
+        cluster.transfer_leader(body.to.as_deref()).await
     })
     .await
 }
 
-pub(crate) async fn finish_upgrade(State(view): State<View>) -> Response {
-    change(
-        &view,
-        |members| async move { members.finish_upgrade().await },
+pub(crate) async fn finish_upgrade(State(state): State<AdminState>) -> Response {
+    run_change(
+        &state,
+        |cluster| async move { cluster.finish_upgrade().await },
     )
     .await
 }
 
 pub(crate) async fn snapshot(
-    State(view): State<View>,
+    State(state): State<AdminState>,
     Query(query): Query<SnapshotQuery>,
 ) -> Response {
-    change(&view, |members| async move {
+    run_change(&state, |cluster| async move {
         if query.wait {
-            members.snapshot_written().await
+            cluster.snapshot_and_wait().await
         } else {
-            members.snapshot().await
+            cluster.trigger_snapshot().await
         }
     })
     .await
 }
 
-pub(crate) async fn unbind(State(view): State<View>) -> Response {
-    change(&view, |members| async move { members.unbind().await }).await
+pub(crate) async fn unbind(State(state): State<AdminState>) -> Response {
+    run_change(&state, |cluster| async move { cluster.unbind().await }).await
 }
 
-pub(crate) async fn drain(State(view): State<View>, Query(query): Query<DrainQuery>) -> Response {
+pub(crate) async fn drain(
+    State(state): State<AdminState>,
+    Query(query): Query<DrainQuery>,
+) -> Response {
     if let Some(seconds) = query.wait {
         let limit = Duration::from_secs(seconds.min(DRAIN_SECONDS_MAX));
-        return change(&view, |members| async move {
+        return run_change(&state, |cluster| async move {
             // The drain must continue if the client disconnects.
-            tokio::spawn(async move { members.drain_waiting(limit).await });
+            tokio::spawn(async move { cluster.drain_gracefully(limit).await });
             Ok("the node is draining; `drain` in `trellis status` shows the progress".to_owned())
         })
         .await;
     }
-    let drained = view.actions.drain();
-    change(&view, |_| async move {
+    let drained = state.actions.drain();
+    run_change(&state, |_| async move {
         drained.await;
         Ok("drained: this node no longer serves clients and can be stopped".to_owned())
     })
     .await
 }
 
-pub(crate) async fn rebuild(State(view): State<View>) -> Response {
-    match view.runtime.spawn(view.actions.rebuild()).await {
-        Ok(Ok(done)) => Json(json!({ "done": done })).into_response(),
-        Ok(Err(why)) => error_response(StatusCode::CONFLICT, &why, false),
-        Err(error) => task_failed(&error),
+pub(crate) async fn rebuild(State(state): State<AdminState>) -> Response {
+    match state.runtime.spawn(state.actions.rebuild()).await {
+        Ok(Ok(summary)) => Json(json!({ "done": summary })).into_response(),
+        Ok(Err(reason)) => error_response(StatusCode::CONFLICT, &reason, false),
+        Err(error) => task_failed_response(&error),
     }
 }
 
 /// Runs a change on the main runtime and reports its result.
-pub(crate) async fn change<F>(view: &View, act: impl FnOnce(Members) -> F) -> Response
+pub(crate) async fn run_change<F>(
+    state: &AdminState,
+    operation: impl FnOnce(ClusterHandle) -> F,
+) -> Response
 where
-    F: Future<Output = Result<String, Refused>> + Send + 'static,
+    F: Future<Output = Result<String, AdminError>> + Send + 'static,
 {
-    let Some(members) = view.members.get() else {
-        return starting(view);
+    let Some(cluster) = state.cluster.get() else {
+        return not_started_response(state);
     };
-    let acting = view.runtime.spawn(act(members.clone()));
-    match tokio::time::timeout(CHANGE_TIMEOUT, acting).await {
-        Ok(Ok(Ok(done))) => Json(json!({ "done": done })).into_response(),
-        Ok(Ok(Err(refused))) => {
-            let status = if refused.again {
+    let task = state.runtime.spawn(operation(cluster.clone()));
+    match tokio::time::timeout(CHANGE_TIMEOUT, task).await {
+        Ok(Ok(Ok(summary))) => Json(json!({ "done": summary })).into_response(),
+        Ok(Ok(Err(refusal))) => {
+            let status = if refusal.retryable {
                 StatusCode::SERVICE_UNAVAILABLE
             } else {
                 StatusCode::CONFLICT
             };
-            error_response(status, &refused.why, refused.again)
+            error_response(status, &refusal.reason, refusal.retryable)
         }
-        Ok(Err(error)) => task_failed(&error),
+        Ok(Err(error)) => task_failed_response(&error),
         Err(_) => error_response(
             StatusCode::GATEWAY_TIMEOUT,
             "the drain is still running after one minute; `trellis status` shows the progress",
@@ -207,7 +219,7 @@ where
 }
 
 /// The main runtime shut down, or the task panicked.
-pub(crate) fn task_failed(error: &JoinError) -> Response {
+pub(crate) fn task_failed_response(error: &JoinError) -> Response {
     if error.is_cancelled() {
         return error_response(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -218,11 +230,11 @@ pub(crate) fn task_failed(error: &JoinError) -> Response {
     error_response(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string(), false)
 }
 
-pub(crate) fn starting(view: &View) -> Response {
-    match view.quarantine_reason() {
-        Some(why) => error_response(
+pub(crate) fn not_started_response(state: &AdminState) -> Response {
+    match state.quarantine_reason() {
+        Some(reason) => error_response(
             StatusCode::SERVICE_UNAVAILABLE,
-            &format!("the node is quarantined: {why}"),
+            &format!("the node is quarantined: {reason}"),
             false,
         ),
         None => error_response(
@@ -234,8 +246,8 @@ pub(crate) fn starting(view: &View) -> Response {
 }
 
 /// An error of this port. `again` tells the client whether to retry.
-pub(crate) fn error_response(status: StatusCode, error: &str, again: bool) -> Response {
-    (status, Json(json!({ "error": error, "again": again }))).into_response()
+pub(crate) fn error_response(status: StatusCode, error: &str, retryable: bool) -> Response {
+    (status, Json(json!({ "error": error, "again": retryable }))).into_response()
 }
 
 #[cfg(test)]
@@ -248,10 +260,10 @@ mod tests {
     async fn a_cancelled_task_reports_the_shutdown() {
         let task = tokio::spawn(pending::<()>());
         task.abort();
-        let cut_off = task.await.expect_err("it was aborted");
-        let answer = task_failed(&cut_off);
-        assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
-        let body = axum::body::to_bytes(answer.into_body(), 1_000).await;
+        let error = task.await.expect_err("the task was aborted");
+        let response = task_failed_response(&error);
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        let body = axum::body::to_bytes(response.into_body(), 1_000).await;
         let body = String::from_utf8_lossy(&body.expect("a body")).into_owned();
         assert!(body.contains("the node is stopping"), "{body}");
     }

@@ -14,8 +14,8 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    actions::{error_response, task_failed},
-    view::View,
+    actions::{error_response, task_failed_response},
+    state::AdminState,
 };
 
 #[derive(Debug, Default, Deserialize)]
@@ -25,21 +25,28 @@ pub(crate) struct BackupQuery {
     stale: bool,
 }
 
-pub(crate) async fn read(State(view): State<View>, Query(query): Query<BackupQuery>) -> Response {
-    let mut chunks = match view.runtime.spawn(view.backups.begin(query.stale)).await {
+pub(crate) async fn download(
+    State(state): State<AdminState>,
+    Query(query): Query<BackupQuery>,
+) -> Response {
+    let mut chunks = match state.runtime.spawn(state.backups.start(query.stale)).await {
         Ok(Ok(chunks)) => chunks,
-        Ok(Err(refused)) => {
-            return error_response(StatusCode::SERVICE_UNAVAILABLE, &refused.why, refused.again);
+        Ok(Err(refusal)) => {
+            return error_response(
+                StatusCode::SERVICE_UNAVAILABLE,
+                &refusal.reason,
+                refusal.retryable,
+            );
         }
-        Err(error) => return task_failed(&error),
+        Err(error) => return task_failed_response(&error),
     };
     let body = stream::poll_fn(move |context| chunks.poll_recv(context));
     let body = futures::StreamExt::map(body, |chunk| Ok::<_, Infallible>(Bytes::from(chunk)));
-    let kind = [(header::CONTENT_TYPE, "application/zstd")];
-    (kind, Body::from_stream(body)).into_response()
+    let content_type = [(header::CONTENT_TYPE, "application/zstd")];
+    (content_type, Body::from_stream(body)).into_response()
 }
 
-pub(crate) async fn kept(State(view): State<View>) -> Response {
-    view.backups.kept();
+pub(crate) async fn record_stored(State(state): State<AdminState>) -> Response {
+    state.backups.record_stored();
     Json(json!({ "done": "noted" })).into_response()
 }

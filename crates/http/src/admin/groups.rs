@@ -8,14 +8,14 @@ use axum::{
 use serde::Deserialize;
 
 use super::{
-    actions::{JsonBody, change, starting},
-    view::View,
+    actions::{JsonBody, not_started_response, run_change},
+    state::AdminState,
 };
 
 /// A cluster that becomes a group.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Cluster {
+pub(crate) struct NewGroup {
     /// The peer address of one of its nodes, host:port.
     address: String,
 }
@@ -30,45 +30,47 @@ pub(crate) struct Placement {
     groups: Vec<u16>,
 }
 
-pub(crate) async fn list(State(view): State<View>) -> Response {
-    match view.members.get() {
-        Some(members) => Json(members.groups()).into_response(),
-        None => starting(&view),
+pub(crate) async fn list(State(state): State<AdminState>) -> Response {
+    match state.cluster.get() {
+        Some(cluster) => Json(cluster.groups()).into_response(),
+        None => not_started_response(&state),
     }
 }
 
-pub(crate) async fn add(State(view): State<View>, JsonBody(new): JsonBody<Cluster>) -> Response {
-    change(&view, |members| async move {
-        members.add_group(&new.address).await
+pub(crate) async fn add(
+    State(state): State<AdminState>,
+    JsonBody(body): JsonBody<NewGroup>,
+) -> Response {
+    run_change(&state, |cluster| async move {
+        cluster.add_group(&body.address).await
     })
     .await
 }
 
 pub(crate) async fn replace(
-    State(view): State<View>,
+    State(state): State<AdminState>,
     Path(group): Path<u16>,
-    JsonBody(new): JsonBody<Cluster>,
+    JsonBody(body): JsonBody<NewGroup>,
 ) -> Response {
-    change(&view, |members| async move {
-        members.replace_group(group, &new.address).await
+    run_change(&state, |cluster| async move {
+        cluster.replace_group(group, &body.address).await
     })
     .await
 }
 
-pub(crate) async fn remove(State(view): State<View>, Path(group): Path<u16>) -> Response {
-    change(
-        &view,
-        |members| async move { members.remove_group(group).await },
-    )
+pub(crate) async fn remove(State(state): State<AdminState>, Path(group): Path<u16>) -> Response {
+    run_change(&state, |cluster| async move {
+        cluster.remove_group(group).await
+    })
     .await
 }
 
-pub(crate) async fn place(
-    State(view): State<View>,
-    JsonBody(new): JsonBody<Placement>,
+pub(crate) async fn place_tubes(
+    State(state): State<AdminState>,
+    JsonBody(body): JsonBody<Placement>,
 ) -> Response {
-    change(&view, |members| async move {
-        members.place_tubes(&new.pattern, &new.groups).await
+    run_change(&state, |cluster| async move {
+        cluster.place_tubes(&body.pattern, &body.groups).await
     })
     .await
 }

@@ -6,7 +6,7 @@ use prometheus_client::{
     metrics::MetricType,
 };
 use trellis_node::{BUCKET_BOUNDS_MS, Histogram, Times};
-use trellis_tls::PortFigures;
+use trellis_tls::PortMetrics;
 
 /// A snapshot of the node's metrics.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +34,7 @@ pub struct Metrics {
     /// Jobs of all other tubes together, by state.
     pub other_tubes_jobs: [u64; 4],
     /// Ports with TLS.
-    pub tls: Vec<PortFigures>,
+    pub tls: Vec<PortMetrics>,
     /// Counters of the busiest queues.
     pub queues: Vec<QueueMetrics>,
     /// The same for all queues together, since this node started.
@@ -64,7 +64,7 @@ pub struct PeerMetrics {
     /// The number of entries that it is behind, if known.
     pub lag: Option<u64>,
     /// Whether it is reachable.
-    pub present: bool,
+    pub reachable: bool,
 }
 
 /// Jobs of one tube by state.
@@ -172,15 +172,15 @@ impl Metrics {
             None,
             MetricType::Gauge,
         )?;
-        each(&mut lag, &self.peers, |peer| Some((&peer.name, peer.lag?)))?;
+        encode_peer_gauges(&mut lag, &self.peers, |peer| Some((&peer.name, peer.lag?)))?;
         let mut present = encoder.encode_descriptor(
             "peer_present",
             "Whether a member has responded recently",
             None,
             MetricType::Gauge,
         )?;
-        each(&mut present, &self.peers, |peer| {
-            Some((&peer.name, peer.present.into()))
+        encode_peer_gauges(&mut present, &self.peers, |peer| {
+            Some((&peer.name, peer.reachable.into()))
         })
     }
 
@@ -188,12 +188,12 @@ impl Metrics {
         if self.tls.is_empty() {
             return Ok(());
         }
-        type OfPort = fn(&PortFigures) -> i64;
-        let by_port: [(&str, &str, OfPort); 2] = [
+        type PortValue = fn(&PortMetrics) -> i64;
+        let by_port: [(&str, &str, PortValue); 2] = [
             (
                 "tls_certificate_end_seconds",
                 "Expiry of the first certificate in use to expire, as a Unix timestamp",
-                |port| port.certificate_end,
+                |port| port.certificate_expiry,
             ),
             (
                 "tls_reload_failed",
@@ -201,19 +201,19 @@ impl Metrics {
                 |port| port.reload_failed.into(),
             ),
         ];
-        for (name, help, figure) in by_port {
+        for (name, help, value_of) in by_port {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for port in &self.tls {
                 metric
                     .encode_family(&[("port", port.port)])?
-                    .encode_gauge(&figure(port))?;
+                    .encode_gauge(&value_of(port))?;
             }
         }
         let help = "TLS handshakes by result";
         let mut handshakes =
             encoder.encode_descriptor("tls_handshakes", help, None, MetricType::Counter)?;
         for port in &self.tls {
-            for (result, count) in [("done", port.done), ("failed", port.failed)] {
+            for (result, count) in [("done", port.succeeded), ("failed", port.failed)] {
                 handshakes
                     .encode_family(&[("port", port.port), ("result", result)])?
                     .encode_counter::<NoLabelSet, _, u64>(&count, None)?;
@@ -264,8 +264,8 @@ impl Metrics {
         let Some(all) = &self.all_queues else {
             return Ok(());
         };
-        type OfQueue = fn(&QueueMetrics) -> &Histogram;
-        let kinds: [(&str, &str, OfQueue); 2] = [
+        type QueueHistogram = fn(&QueueMetrics) -> &Histogram;
+        let kinds: [(&str, &str, QueueHistogram); 2] = [
             (
                 "wait_seconds",
                 "Time from when a message is due until its first delivery",
@@ -277,10 +277,12 @@ impl Metrics {
                 |queue| &queue.times.run,
             ),
         ];
-        for (name, help, of) in kinds {
-            let (total, about) = (format!("message_{name}"), format!("{help}, in all queues"));
-            let metric = encoder.encode_descriptor(&total, &about, None, MetricType::Histogram)?;
-            encode_histogram(metric, of(all))?;
+        for (name, help, histogram_of) in kinds {
+            let (total_name, total_help) =
+                (format!("message_{name}"), format!("{help}, in all queues"));
+            let metric =
+                encoder.encode_descriptor(&total_name, &total_help, None, MetricType::Histogram)?;
+            encode_histogram(metric, histogram_of(all))?;
             if self.queues.is_empty() {
                 continue;
             }
@@ -290,7 +292,7 @@ impl Metrics {
                 encoder.encode_descriptor(&name, &help, None, MetricType::Histogram)?;
             for queue in &self.queues {
                 let labels = [("queue", queue.name.as_str())];
-                encode_histogram(metric.encode_family(&labels)?, of(queue))?;
+                encode_histogram(metric.encode_family(&labels)?, histogram_of(queue))?;
             }
         }
         Ok(())
@@ -338,8 +340,8 @@ impl Metrics {
                 .encode_family(&[("state", state)])?
                 .encode_gauge(&to_gauge(count))?;
         }
-        type OfTube = fn(&TubeMetrics) -> Option<u64>;
-        let by_tube: [(&str, &str, OfTube); 3] = [
+        type TubeValue = fn(&TubeMetrics) -> Option<u64>;
+        let by_tube: [(&str, &str, TubeValue); 3] = [
             (
                 "tube_waiting",
                 "Waiting reserve commands that watch a tube; reported for a limited number of tubes",
@@ -356,10 +358,10 @@ impl Metrics {
                 |tube| tube.ready_age,
             ),
         ];
-        for (name, help, figure) in by_tube {
+        for (name, help, value_of) in by_tube {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for tube in &self.tubes {
-                if let Some(value) = figure(tube) {
+                if let Some(value) = value_of(tube) {
                     metric
                         .encode_family(&[("tube", tube.name.as_str())])?
                         .encode_gauge(&to_gauge(value))?;
@@ -381,12 +383,12 @@ fn encode_histogram(
     metric.encode_histogram::<NoLabelSet>(seconds(times.sum_ms), times.count(), &buckets, None)
 }
 
-fn each<'a>(
+fn encode_peer_gauges<'a>(
     metric: &mut MetricEncoder<'_>,
     peers: &'a [PeerMetrics],
-    figure: impl Fn(&'a PeerMetrics) -> Option<(&'a String, u64)>,
+    value_of: impl Fn(&'a PeerMetrics) -> Option<(&'a String, u64)>,
 ) -> Result<(), std::fmt::Error> {
-    for (name, value) in peers.iter().filter_map(figure) {
+    for (name, value) in peers.iter().filter_map(value_of) {
         metric
             .encode_family(&[("peer", name.as_str())])?
             .encode_gauge(&to_gauge(value))?;
@@ -405,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_written_as_prometheus_reads_them() {
+    fn metrics_are_encoded_in_the_prometheus_text_format() {
         let mut registry = Registry::with_prefix("trellis");
         registry.register_collector(Box::new(Metrics {
             version: "1".into(),
@@ -420,7 +422,7 @@ mod tests {
                 PeerMetrics {
                     name: "trellis-1".into(),
                     lag: Some(6),
-                    present: true,
+                    reachable: true,
                 },
                 PeerMetrics {
                     name: "trellis-2".into(),
@@ -435,11 +437,11 @@ mod tests {
                 ready_age: Some(8),
             }],
             other_tubes_jobs: [9, 0, 0, 0],
-            tls: vec![PortFigures {
+            tls: vec![PortMetrics {
                 port: "peers",
-                certificate_end: 11,
+                certificate_expiry: 11,
                 reload_failed: true,
-                done: 12,
+                succeeded: 12,
                 failed: 13,
             }],
             all_queues: None,
@@ -452,7 +454,7 @@ mod tests {
             statuses: vec![("paused".into(), 14)],
         }));
         let mut text = String::new();
-        encode_registry(&mut text, &registry).expect("a string takes everything");
+        encode_registry(&mut text, &registry).expect("writing to a string cannot fail");
         for line in [
             "trellis_build_info{version=\"1\"} 1",
             "trellis_node_info{node=\"00\",name=\"trellis-0\"} 1",
@@ -482,7 +484,7 @@ mod tests {
         }
         assert!(
             !text.contains("lag_entries{peer=\"trellis-2\"}"),
-            "what is not known is not said:\n{text}"
+            "an unknown lag is omitted:\n{text}"
         );
     }
 }

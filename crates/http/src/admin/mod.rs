@@ -12,4 +12,4 @@ pub(crate) mod port;
 mod probes;
 mod queues;
 mod scrape;
-pub(crate) mod view;
+pub(crate) mod state;

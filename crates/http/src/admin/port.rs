@@ -19,9 +19,9 @@ use trellis_service::AccessControl;
 use trellis_tls::ServerTls;
 
 use super::{
-    access::{refuse_foreign_pages, require_admin, require_backup},
+    access::{refuse_cross_origin, require_admin, require_backup},
     actions, backup, groups, probes, queues, scrape,
-    view::View,
+    state::AdminState,
 };
 use crate::listener::{Tls, serve};
 
@@ -51,12 +51,12 @@ impl AdminPort {
     }
 
     /// Sets the access rules. By default every client has all permissions.
-    pub fn guarded(self, access: AccessControl) -> Self {
+    pub fn with_access(self, access: AccessControl) -> Self {
         Self { access, ..self }
     }
 
     /// Enables TLS. Plaintext is still accepted unless TLS is `required`.
-    pub fn secured(self, server: ServerTls, required: bool) -> Self {
+    pub fn with_tls(self, server: ServerTls, required: bool) -> Self {
         Self {
             tls: Some(Tls { server, required }),
             ..self
@@ -69,7 +69,7 @@ impl AdminPort {
     }
 
     /// Serves the port on its own thread until the process ends.
-    pub fn start(self, view: View) -> io::Result<()> {
+    pub fn start(self, state: AdminState) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -78,7 +78,7 @@ impl AdminPort {
             .spawn(move || {
                 let served = runtime.block_on(async move {
                     let listener = tokio::net::TcpListener::from_std(self.listener)?;
-                    let routes = routes(view, self.access.clone());
+                    let routes = routes(state, self.access.clone());
                     serve(listener, CONNECTIONS_MAX, self.access, self.tls, routes).await
                 });
                 if let Err(error) = served {
@@ -89,15 +89,19 @@ impl AdminPort {
     }
 }
 
-async fn in_turn(State(turns): State<Arc<Semaphore>>, request: Request, next: Next) -> Response {
-    let _turn = turns.acquire().await;
+async fn limit_concurrency(
+    State(permits): State<Arc<Semaphore>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let _permit = permits.acquire().await;
     next.run(request).await
 }
 
-fn routes(view: View, access: AccessControl) -> Router {
+fn routes(state: AdminState, access: AccessControl) -> Router {
     let listings = Arc::new(Semaphore::new(LISTINGS_MAX));
     // Probes, scrapers and load balancers have no token.
-    let open = Router::new()
+    let public = Router::new()
         .route("/livez", get(probes::livez))
         .route("/readyz", get(probes::readyz))
         .route("/startupz", get(probes::startupz))
@@ -106,19 +110,19 @@ fn routes(view: View, access: AccessControl) -> Router {
         .route("/v1/status", get(actions::status))
         .route(
             "/v1/queues",
-            get(queues::queues).layer(middleware::from_fn_with_state(listings, in_turn)),
+            get(queues::queues).layer(middleware::from_fn_with_state(listings, limit_concurrency)),
         )
         .route("/v1/groups", get(groups::list))
-        .route("/v1/members", get(actions::members));
-    let changing = Router::new()
-        .route("/v1/members", post(actions::add))
-        .route("/v1/members/{member}", delete(actions::remove))
+        .route("/v1/members", get(actions::list_members));
+    let admin_only = Router::new()
+        .route("/v1/members", post(actions::add_member))
+        .route("/v1/members/{member}", delete(actions::remove_member))
         .route("/v1/groups", post(groups::add))
         .route(
             "/v1/groups/{group}",
             delete(groups::remove).put(groups::replace),
         )
-        .route("/v1/routing", post(groups::place))
+        .route("/v1/routing", post(groups::place_tubes))
         .route("/v1/transfer-leader", post(actions::transfer_leader))
         .route("/v1/upgrade/finish", post(actions::finish_upgrade))
         .route("/v1/drain", post(actions::drain))
@@ -130,12 +134,13 @@ fn routes(view: View, access: AccessControl) -> Router {
             require_admin,
         ));
     let backups = Router::new()
-        .route("/v1/backup", get(backup::read))
-        .route("/v1/backup/kept", post(backup::kept))
+        .route("/v1/backup", get(backup::download))
+        .route("/v1/backup/kept", post(backup::record_stored))
         .route_layer(middleware::from_fn_with_state(access, require_backup));
-    open.merge(changing)
+    public
+        .merge(admin_only)
         .merge(backups)
         .layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX))
-        .layer(middleware::from_fn(refuse_foreign_pages))
-        .with_state(view)
+        .layer(middleware::from_fn(refuse_cross_origin))
+        .with_state(state)
 }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use trellis_node::upkeep::{CHECKS, Check, Health};
 
-use super::view::View;
+use super::state::AdminState;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -20,59 +20,62 @@ pub(crate) struct ProbeQuery {
 }
 
 /// Fails if the process should be restarted. It never depends on the leader, peers or disk space.
-pub(crate) async fn livez(State(view): State<View>) -> Response {
-    match view.members.get().map(|members| members.health()) {
+pub(crate) async fn livez(State(state): State<AdminState>) -> Response {
+    match state.cluster.get().map(|cluster| cluster.health()) {
         Some(health) => {
             let runtime: Vec<&Check> = health
                 .checks
                 .iter()
                 .filter(|check| check.name == "runtime")
                 .collect();
-            answer(health.live, json!({ "checks": runtime }))
+            probe_response(health.live, json!({ "checks": runtime }))
         }
         // Opening storage can take minutes. If storage hangs, the process exits by itself.
-        None => answer(true, json!({ "checks": [], "stage": stage(&view) })),
+        None => probe_response(true, json!({ "checks": [], "stage": stage(&state) })),
     }
 }
 
 /// Whether storage is open and the log replayed.
-pub(crate) async fn startupz(State(view): State<View>) -> Response {
+pub(crate) async fn startupz(State(state): State<AdminState>) -> Response {
     // A quarantined node needs an operator; restarting it would not help.
-    let started = match view.members.get() {
-        Some(members) => members.health().started,
-        None => view.quarantine_reason().is_some(),
+    let started = match state.cluster.get() {
+        Some(cluster) => cluster.health().started,
+        None => state.quarantine_reason().is_some(),
     };
-    let word = match view.members.get() {
+    let stage_name = match state.cluster.get() {
         Some(_) if started => "started",
-        _ => stage(&view),
+        _ => stage(&state),
     };
-    answer(started, json!({ "stage": word }))
+    probe_response(started, json!({ "stage": stage_name }))
 }
 
 /// Whether clients should be sent here.
-pub(crate) async fn readyz(State(view): State<View>, Query(query): Query<ProbeQuery>) -> Response {
-    let Some(health) = view.members.get().map(|members| members.health()) else {
-        let checks: Vec<Check> = view
+pub(crate) async fn readyz(
+    State(state): State<AdminState>,
+    Query(query): Query<ProbeQuery>,
+) -> Response {
+    let Some(health) = state.cluster.get().map(|cluster| cluster.health()) else {
+        let checks: Vec<Check> = state
             .quarantine_reason()
-            .map(|why| Check {
+            .map(|reason| Check {
                 name: "quarantine",
                 ok: false,
-                found: format!("quarantined: {why}"),
+                found: format!("quarantined: {reason}"),
             })
             .into_iter()
             .collect();
-        let body = json!({ "checks": checks, "stage": stage(&view) });
-        return answer(false, with_unknown(body, &query.exclude));
+        let body = json!({ "checks": checks, "stage": stage(&state) });
+        return probe_response(false, with_unknown_checks(body, &query.exclude));
     };
     let body = json!({ "checks": health.checks });
-    answer(
+    probe_response(
         is_ready(&health, &query.exclude),
-        with_unknown(body, &query.exclude),
+        with_unknown_checks(body, &query.exclude),
     )
 }
 
 /// Reports unknown names in `exclude`, so that a misspelling is noticed.
-fn with_unknown(mut body: Value, exclude: &str) -> Value {
+fn with_unknown_checks(mut body: Value, exclude: &str) -> Value {
     let unknown: Vec<&str> = exclude
         .split(',')
         .filter(|name| !name.is_empty() && !CHECKS.contains(name))
@@ -86,19 +89,19 @@ fn with_unknown(mut body: Value, exclude: &str) -> Value {
 
 /// For load balancers: 200 if ready, 404 if draining, otherwise 503. With `http-check disable-on-404`, HAProxy keeps
 /// existing connections but sends no new ones.
-pub(crate) async fn lb(State(view): State<View>) -> Response {
-    let health = view.members.get().map(|members| members.health());
-    let (status, word) = match health {
+pub(crate) async fn lb(State(state): State<AdminState>) -> Response {
+    let health = state.cluster.get().map(|cluster| cluster.health());
+    let (status, text) = match health {
         Some(health) if health.draining => (StatusCode::NOT_FOUND, "draining"),
         Some(health) if health.ready => (StatusCode::OK, "ready"),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "down"),
     };
-    (status, format!("{word}\n")).into_response()
+    (status, format!("{text}\n")).into_response()
 }
 
 /// The state of a process whose node has not started.
-fn stage(view: &View) -> &'static str {
-    match view.quarantine_reason() {
+fn stage(state: &AdminState) -> &'static str {
+    match state.quarantine_reason() {
         Some(_) => "quarantined",
         None => "storage is being opened",
     }
@@ -112,7 +115,7 @@ fn is_ready(health: &Health, exclude: &str) -> bool {
         .all(|check| check.ok || excluded.contains(&check.name))
 }
 
-fn answer(ok: bool, mut body: Value) -> Response {
+fn probe_response(ok: bool, mut body: Value) -> Response {
     body["ok"] = ok.into();
     let status = if ok {
         StatusCode::OK
@@ -145,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_that_is_excluded_does_not_count() {
+    fn an_excluded_check_is_ignored() {
         let health = health(&[("leader", true), ("lag", false)]);
         assert!(!is_ready(&health, ""));
         assert!(!is_ready(&health, "leader"));

@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use trellis_api::RawRequest;
 use trellis_node::{
-    Members,
+    ClusterHandle,
     upkeep::{QueueFilter, QueueOrder, QueuePage},
 };
 use trellis_service::{Caller, GROUP_TIMEOUT, query_other_groups};
 use trellis_types::GroupId;
 
-use super::view::View;
+use super::state::AdminState;
 
 /// The default and maximum page size.
 const LIMIT_MAX: usize = 100;
@@ -45,7 +45,7 @@ struct Page {
 
 /// `GET /v1/queues`
 pub(crate) async fn queues(
-    State(view): State<View>,
+    State(state): State<AdminState>,
     RawQuery(query): RawQuery,
     Query(params): Query<ListQuery>,
 ) -> Response {
@@ -58,7 +58,7 @@ pub(crate) async fn queues(
             return (StatusCode::BAD_REQUEST, Json(json!({ "error": error }))).into_response();
         }
     };
-    let Some(members) = view.members.get().cloned() else {
+    let Some(cluster) = state.cluster.get().cloned() else {
         let error = "the node is starting or quarantined";
         return (
             StatusCode::SERVICE_UNAVAILABLE,
@@ -67,10 +67,10 @@ pub(crate) async fn queues(
             .into_response();
     };
     let limit = params.limit.unwrap_or(LIMIT_MAX).clamp(1, LIMIT_MAX);
-    let others = peer_request(&query.unwrap_or_default(), limit);
-    let listing = view
+    let forwarded = peer_request(&query.unwrap_or_default(), limit);
+    let listing = state
         .runtime
-        .spawn(list(members, params, order, limit, others));
+        .spawn(list(cluster, params, order, limit, forwarded));
     match listing.await {
         Ok(Some(page)) => Json(page).into_response(),
         Ok(None) | Err(_) => {
@@ -90,32 +90,32 @@ fn peer_request(query: &str, limit: usize) -> RawRequest {
 }
 
 async fn list(
-    members: Members,
+    cluster: ClusterHandle,
     params: ListQuery,
     order: QueueOrder,
     limit: usize,
     others: RawRequest,
 ) -> Option<Page> {
-    let own = tokio::task::spawn_blocking({
-        let members = members.clone();
+    let local_page = tokio::task::spawn_blocking({
+        let cluster = cluster.clone();
         move || {
             let filter = QueueFilter {
                 prefix: &params.prefix,
                 after: &params.cursor,
-                seen: None,
-                narrow: None,
+                visible: None,
+                retain: None,
             };
-            members.queues(filter, order, limit)
+            cluster.queues(filter, order, limit)
         }
     });
     let caller = Caller::node();
-    let others = query_other_groups(&members, &caller, &others, GROUP_TIMEOUT);
-    let (own, others) = tokio::join!(own, others);
-    let mut page = own.ok()?;
+    let others = query_other_groups(&cluster, &caller, &others, GROUP_TIMEOUT);
+    let (local_page, others) = tokio::join!(local_page, others);
+    let mut page = local_page.ok()?;
     let mut silent_groups = Vec::new();
     for (group, response) in others {
         match response {
-            Some(other) => page.add(other, order, limit),
+            Some(other) => page.merge(other, order, limit),
             None => silent_groups.push(group),
         }
     }
@@ -133,10 +133,10 @@ mod tests {
 
     #[test]
     fn the_forwarded_query_has_a_valid_limit() {
-        let asked = |query| peer_request(query, 100).target;
-        assert_eq!(asked(""), "/v1/queues?limit=100");
+        let target = |query| peer_request(query, 100).target;
+        assert_eq!(target(""), "/v1/queues?limit=100");
         assert_eq!(
-            asked("sort=oldest&limit=5000&prefix=a%26b"),
+            target("sort=oldest&limit=5000&prefix=a%26b"),
             "/v1/queues?sort=oldest&prefix=a%26b&limit=100"
         );
     }

@@ -15,20 +15,20 @@ use prometheus_client::{
 use tokio::sync::Mutex;
 use trellis_service::Overload;
 
-use super::view::View;
+use super::state::AdminState;
 
-pub(crate) async fn metrics(State(view): State<View>) -> Response {
+pub(crate) async fn metrics(State(state): State<AdminState>) -> Response {
     let mut text = String::with_capacity(16 * 1024);
-    let mut gathered = Registry::with_prefix("trellis");
+    let mut scrape_registry = Registry::with_prefix("trellis");
     // Collecting visits every tube. Probes must not wait for that, and scrapes take turns.
-    static TURN: Mutex<()> = Mutex::const_new(());
-    let (turn, collect) = (TURN.lock().await, Arc::clone(&view.metrics));
+    static SCRAPE_LOCK: Mutex<()> = Mutex::const_new(());
+    let (guard, collect) = (SCRAPE_LOCK.lock().await, Arc::clone(&state.metrics));
     let collected = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _guard = guard;
         collect()
     });
     if let Ok(Some(metrics)) = collected.await {
-        gathered.register_collector(Box::new(metrics));
+        scrape_registry.register_collector(Box::new(metrics));
     }
     let refusals = Family::<[(&str, &str); 1], Counter>::default();
     for kind in Overload::ALL {
@@ -36,22 +36,22 @@ pub(crate) async fn metrics(State(view): State<View>) -> Response {
             .get_or_create(&[("reason", kind.name())])
             .inc_by(kind.count());
     }
-    gathered.register(
+    scrape_registry.register(
         "api_overloads",
         "HTTP requests refused for lack of capacity",
         refusals,
     );
-    gathered.register(
+    scrape_registry.register(
         "sqs_requests",
         "SQS requests by action and error code",
         trellis_sqs::request_counts(),
     );
     // Several registries share one end marker.
-    let written = view
+    let written = state
         .registry
         .get()
         .map_or(Ok(()), |registry| encode_registry(&mut text, registry))
-        .and_then(|()| encode_registry(&mut text, &gathered))
+        .and_then(|()| encode_registry(&mut text, &scrape_registry))
         .and_then(|()| encode_eof(&mut text));
     if let Err(error) = written {
         tracing::error!(%error, "cannot encode metrics");

@@ -17,7 +17,7 @@ use trellis_service::{Authenticator, Budget, Caller, Overload, Permit, UNBUDGETE
 use trellis_types::limits;
 
 use super::{read_budget::ReadBudget, settings::ApiSettings};
-use crate::{browser, listener::Connection, websocket::Account};
+use crate::{browser, listener::Connection, websocket::BudgetAccount};
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a large request waits for memory before it is refused.
@@ -27,22 +27,22 @@ const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "deflate", "br", "zstd", "com
 
 /// The guards of one port.
 #[derive(Clone)]
-pub(crate) struct Admission(Arc<Inner>);
+pub(crate) struct Admission(Arc<AdmissionState>);
 
-struct Inner {
+struct AdmissionState {
     authenticator: Authenticator,
-    hosts: Vec<String>,
-    requests: Arc<Budget>,
-    reads: ReadBudget,
+    allowed_hosts: Vec<String>,
+    request_budget: Arc<Budget>,
+    read_budget: ReadBudget,
 }
 
 impl Admission {
     pub(crate) fn new(authenticator: Authenticator, settings: &ApiSettings) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(AdmissionState {
             authenticator,
-            hosts: settings.hosts.clone(),
-            requests: Arc::new(Budget::new(settings.capacity.share_bytes)),
-            reads: ReadBudget::new(settings.capacity),
+            allowed_hosts: settings.hosts.clone(),
+            request_budget: Arc::new(Budget::new(settings.capacity.share_bytes)),
+            read_budget: ReadBudget::new(settings.capacity),
         }))
     }
 
@@ -50,15 +50,15 @@ impl Admission {
         &self.0.authenticator
     }
 
-    pub(super) fn reads(&self) -> &ReadBudget {
-        &self.0.reads
+    pub(super) fn read_budget(&self) -> &ReadBudget {
+        &self.0.read_budget
     }
 
     /// WebSocket messages share the budget of request bodies.
-    pub(crate) fn account(&self, caller: &Caller) -> Account {
-        Account {
-            budget: Arc::clone(&self.0.requests),
-            client: caller.client(),
+    pub(crate) fn account(&self, caller: &Caller) -> BudgetAccount {
+        BudgetAccount {
+            budget: Arc::clone(&self.0.request_budget),
+            owner: caller.budget_owner(),
             address: caller.address(),
         }
     }
@@ -71,10 +71,10 @@ impl Admission {
         headers: &HeaderMap,
     ) -> Result<Caller, Problem> {
         // A caller that needs a token gets 401 from its route instead, on which the dashboard asks for one.
-        if caller.is_known() && !caller.has_token() {
+        if caller.is_identified() && !caller.has_token() {
             self.check_browser(headers)?;
         }
-        Ok(match client.is_reserve {
+        Ok(match client.is_overflow {
             true => caller.without_waiting(),
             false => caller,
         })
@@ -83,11 +83,11 @@ impl Admission {
     /// Without a token, the network is the only protection. Refuses cross-site requests and DNS rebinding, which would let
     /// a web page use its visitor's network access.
     fn check_browser(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        let detail = if let Some(page) = browser::cross_site(headers) {
+        let detail = if let Some(header) = browser::cross_site_header(headers) {
             format!(
-                "cross-origin requests ({page}) are not allowed; a reverse proxy must forward the Host header with its port"
+                "cross-origin requests ({header}) are not allowed; a reverse proxy must forward the Host header with its port"
             )
-        } else if let Some(name) = browser::unknown_host(headers, &self.0.hosts) {
+        } else if let Some(name) = browser::disallowed_host(headers, &self.0.allowed_hosts) {
             format!(
                 "the host name {name:?} is not allowed: use the IP address, or add the name to api_hosts"
             )
@@ -121,12 +121,12 @@ impl Admission {
         if length > Some(max) {
             return Err(Problem::request_exceeds(max));
         }
-        let (mut chunks, mut read, mut permit) =
+        let (mut chunks, mut buffer, mut permit) =
             (body.into_data_stream(), Vec::new(), None::<Permit>);
         let mut deadline = Instant::now() + BODY_TIMEOUT;
         while let Some(chunk) = timeout_at(deadline, chunks.next())
             .await
-            .map_err(|_| too_slow())?
+            .map_err(|_| body_timeout_problem())?
         {
             let chunk = chunk.map_err(|error| {
                 Problem::new(
@@ -134,32 +134,36 @@ impl Admission {
                     format!("the request body is incomplete or invalid: {error}"),
                 )
             })?;
-            let size = read.len() + chunk.len();
+            let size = buffer.len() + chunk.len();
             if size > max {
                 return Err(Problem::request_exceeds(max));
             }
             // Reserved only now, so that a client that announces a body and sends none holds nothing.
             if size > UNBUDGETED_BYTES && permit.is_none() {
-                let (client, bytes) = (caller.client(), length.unwrap_or(max));
-                let reserved = self.0.requests.reserve(&client, bytes, MEMORY_WAIT).await;
+                let (owner, bytes) = (caller.budget_owner(), length.unwrap_or(max));
+                let reserved = self
+                    .0
+                    .request_budget
+                    .reserve(&owner, bytes, MEMORY_WAIT)
+                    .await;
                 permit =
                     Some(reserved.ok_or_else(|| Overload::Requests.refuse(&caller.address()))?);
-                read.reserve_exact(length.unwrap_or(0).saturating_sub(read.len()));
+                buffer.reserve_exact(length.unwrap_or(0).saturating_sub(buffer.len()));
                 deadline = Instant::now() + BODY_TIMEOUT;
             }
-            read.extend_from_slice(&chunk);
+            buffer.extend_from_slice(&chunk);
         }
-        if !read.is_empty() {
+        if !buffer.is_empty() {
             check_encoding(headers)?;
         }
         Ok(match permit {
-            Some(permit) => permit.attach(read.into()),
-            None => read.into(),
+            Some(permit) => permit.attach(buffer.into()),
+            None => buffer.into(),
         })
     }
 }
 
-fn too_slow() -> Problem {
+fn body_timeout_problem() -> Problem {
     let detail = format!(
         "the request was not received within {} s",
         BODY_TIMEOUT.as_secs()

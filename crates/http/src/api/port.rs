@@ -29,7 +29,7 @@ impl ApiPort {
     }
 
     /// Enables TLS. Plaintext is still accepted unless TLS is `required`.
-    pub fn secured(self, server: ServerTls, required: bool) -> Self {
+    pub fn with_tls(self, server: ServerTls, required: bool) -> Self {
         Self {
             tls: Some(Tls { server, required }),
             ..self

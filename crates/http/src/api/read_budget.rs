@@ -10,11 +10,11 @@ use trellis_api::{
 use trellis_service::{Budget, Capacity, Overload, UNBUDGETED_BYTES};
 
 /// How long a read waits for its turn, and then for the memory of its result.
-const WAIT: Duration = Duration::from_secs(10);
+const BUDGET_WAIT: Duration = Duration::from_secs(10);
 
 /// Separate from the budgets of sends and pulls, so that reads cannot block them.
 pub(super) struct ReadBudget {
-    turns: Budget,
+    slots: Budget,
     results: Budget,
 }
 
@@ -36,19 +36,19 @@ pub(super) fn is_read(request: &RawRequest) -> bool {
 impl ReadBudget {
     pub(super) fn new(capacity: Capacity) -> Self {
         Self {
-            turns: Budget::new(capacity.reads()),
+            slots: Budget::new(capacity.reads()),
             results: Budget::new(capacity.share_bytes),
         }
     }
 
     pub(super) async fn run<F: Future<Output = RawResponse>>(
         &self,
-        client: &str,
+        owner: &str,
         address: IpAddr,
         read: impl FnOnce() -> F,
     ) -> RawResponse {
         // Held until the result has its memory, which bounds the results that wait for it.
-        let Some(_turn) = self.turns.reserve(client, 1, WAIT).await else {
+        let Some(_slot) = self.slots.reserve(owner, 1, BUDGET_WAIT).await else {
             return Overload::Requests.refuse(&address).into();
         };
         let response = read().await;
@@ -56,7 +56,7 @@ impl ReadBudget {
         if bytes <= UNBUDGETED_BYTES {
             return response;
         }
-        match self.results.reserve(client, bytes, WAIT).await {
+        match self.results.reserve(owner, bytes, BUDGET_WAIT).await {
             Some(permit) => response.map(|body| permit.attach(body)),
             None => Overload::Responses.refuse(&address).into(),
         }

@@ -28,9 +28,9 @@ use super::{
 use crate::{dashboard, listener::Connection, websocket::Upgrade};
 
 /// The page that each error links to.
-const ERRORS: &str = include_str!("../../../../docs/errors/api.md");
+const ERRORS_PAGE: &str = include_str!("../../../../docs/errors/api.md");
 
-type Api = State<(QueueService, Admission)>;
+type ApiState = State<(QueueService, Admission)>;
 
 pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router {
     let push = Arc::clone(&settings.push);
@@ -62,7 +62,7 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
             "/docs/errors/api.md",
             get((
                 [(header::CONTENT_TYPE, "text/markdown; charset=utf-8")],
-                ERRORS,
+                ERRORS_PAGE,
             )),
         )
         .route("/", post(unknown_method))
@@ -80,11 +80,11 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
         )))
 }
 
-type Sqs = State<(Admission, Arc<Frontend>)>;
+type SqsState = State<(Admission, Arc<Frontend>)>;
 
 /// SQS requests have their own authentication, and paths that no route of the API matches.
 async fn admit_or_serve_sqs(
-    State((admission, frontend)): Sqs,
+    State((admission, frontend)): SqsState,
     client: ConnectInfo<Connection>,
     request: Request,
     next: Next,
@@ -97,7 +97,7 @@ async fn admit_or_serve_sqs(
 
 /// SQS shares the path `/` with the dashboard.
 async fn serve_sqs_first(
-    State((admission, frontend)): Sqs,
+    State((admission, frontend)): SqsState,
     request: Request,
     next: Next,
 ) -> Response {
@@ -116,7 +116,7 @@ async fn unknown_method(headers: HeaderMap) -> Response {
     refuse_unread(Problem::new(Code::MethodNotAllowed, detail), &headers)
 }
 
-async fn call(State((service, admission)): Api, route: &Route, request: Request) -> Response {
+async fn call(State((service, admission)): ApiState, route: &Route, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let Some(caller) = parts.extensions.get::<Caller>() else {
         return refuse(Problem::unexpected());
@@ -145,8 +145,8 @@ async fn call(State((service, admission)): Api, route: &Route, request: Request)
     let execute = || Box::pin(service.call_client(admission.authenticator(), caller, &raw));
     let response = match is_read(&raw) {
         true => {
-            let (client, address) = (caller.client(), caller.address());
-            admission.reads().run(&client, address, execute).await
+            let (owner, address) = (caller.budget_owner(), caller.address());
+            admission.read_budget().run(&owner, address, execute).await
         }
         false => execute().await,
     };
@@ -154,7 +154,7 @@ async fn call(State((service, admission)): Api, route: &Route, request: Request)
 }
 
 async fn work(
-    api: Api,
+    api: ApiState,
     Extension(caller): Extension<Caller>,
     ConnectInfo(client): ConnectInfo<Connection>,
     upgrade: Result<Upgrade, Response>,

@@ -7,7 +7,7 @@ use axum::{
     response::Response,
 };
 use trellis_api::{Problem, RawResponse};
-use trellis_sqs::{Admitted, Frontend};
+use trellis_sqs::{AdmittedRequest, Frontend};
 
 use super::admission::{Admission, close_if_unread};
 use crate::listener::Connection;
@@ -40,7 +40,7 @@ async fn call(
     let Some(ConnectInfo(client)) = parts.extensions.get::<ConnectInfo<Connection>>() else {
         return Err(refuse(Problem::unexpected()));
     };
-    let mut admitted: Admitted = frontend.admit(client.address, parts).await?;
+    let mut admitted: AdmittedRequest = frontend.admit(client.address, parts).await?;
     admitted.caller = admission
         .check_caller(admitted.caller, client, &parts.headers)
         .map_err(refuse)?;
@@ -54,8 +54,8 @@ async fn call(
     Ok(match action.is_read() {
         true => {
             admission
-                .reads()
-                .run(&caller.client(), caller.address(), execute)
+                .read_budget()
+                .run(&caller.budget_owner(), caller.address(), execute)
                 .await
         }
         false => execute().await,

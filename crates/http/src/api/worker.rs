@@ -4,47 +4,47 @@ use axum::{
     extract::ws::{CloseFrame, Message, close_code},
     response::Response,
 };
-use trellis_service::{Incoming, QueueService, WorkerAuth, WorkerTransport};
+use trellis_service::{QueueService, WorkerAuth, WorkerEvent, WorkerTransport};
 
-use crate::websocket::{Account, ReadError, Upgrade, WebSocket, going_away, unreadable};
+use crate::websocket::{BudgetAccount, ReadError, Upgrade, WebSocket, close_frame_for, going_away};
 
 /// The close code for a planned exit that JavaScript, which may not send 1001, can use.
-const LEAVING: u16 = 4001;
+const PLANNED_EXIT_CODE: u16 = 4001;
 
 pub(super) fn accept(
     upgrade: Upgrade,
-    account: Account,
+    account: BudgetAccount,
     service: QueueService,
     auth: WorkerAuth,
 ) -> Response {
     upgrade.accept(account, |socket| async move {
-        service.serve_worker(auth, Socket(socket, None)).await
+        service.serve_worker(auth, WorkerSocket(socket, None)).await
     })
 }
 
 /// A connection, and why it has to be closed.
-struct Socket(WebSocket, Option<CloseFrame>);
+struct WorkerSocket(WebSocket, Option<CloseFrame>);
 
-impl WorkerTransport for Socket {
-    async fn receive(&mut self) -> Incoming {
+impl WorkerTransport for WorkerSocket {
+    async fn receive(&mut self) -> WorkerEvent {
         loop {
             return match self.0.recv().await {
-                Some(Ok(Message::Text(text))) => Incoming::Frame(text.into()),
-                Some(Ok(Message::Binary(text))) => Incoming::Frame(text),
+                Some(Ok(Message::Text(text))) => WorkerEvent::Frame(text.into()),
+                Some(Ok(Message::Binary(text))) => WorkerEvent::Frame(text),
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
                 Some(Ok(Message::Close(Some(frame))))
-                    if [close_code::AWAY, LEAVING].contains(&frame.code) =>
+                    if [close_code::AWAY, PLANNED_EXIT_CODE].contains(&frame.code) =>
                 {
-                    Incoming::Left
+                    WorkerEvent::Closed
                 }
                 Some(Err(error)) => {
-                    self.1 = Some(unreadable(error));
+                    self.1 = Some(close_frame_for(error));
                     match error {
-                        ReadError::Overloaded => Incoming::Left,
-                        _ => Incoming::Disconnected,
+                        ReadError::Overloaded => WorkerEvent::Closed,
+                        _ => WorkerEvent::Disconnected,
                     }
                 }
-                Some(Ok(Message::Close(_))) | None => Incoming::Disconnected,
+                Some(Ok(Message::Close(_))) | None => WorkerEvent::Disconnected,
             };
         }
     }

@@ -28,7 +28,7 @@ pub(crate) enum ReadError {
 }
 
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum DecodeResult {
     Message(Message),
     NeedInput,
     /// Decoding continues after [`Decoder::grant`] of this many bytes.
@@ -40,17 +40,17 @@ pub(super) struct Decoder {
     /// The data frame whose payload is arriving.
     frame: Option<Frame>,
     /// The message that it belongs to. Control frames may arrive between its frames.
-    message: Option<Partial>,
+    message: Option<PartialMessage>,
 }
 
 struct Frame {
     is_final: bool,
     /// Rotated so that it starts at the next byte.
     mask: [u8; 4],
-    missing: usize,
+    remaining: usize,
 }
 
-struct Partial {
+struct PartialMessage {
     is_text: bool,
     bytes: Vec<u8>,
     permit: Option<Permit>,
@@ -58,7 +58,7 @@ struct Partial {
 
 impl Decoder {
     /// Consumes input up to the end of the next message.
-    pub(super) fn step(&mut self, input: &mut BytesMut) -> Result<Step, ReadError> {
+    pub(super) fn step(&mut self, input: &mut BytesMut) -> Result<DecodeResult, ReadError> {
         loop {
             let (Some(frame), Some(message)) = (&mut self.frame, &mut self.message) else {
                 match self.start_frame(input)? {
@@ -66,15 +66,15 @@ impl Decoder {
                     None => continue,
                 }
             };
-            let (start, count) = (message.bytes.len(), frame.missing.min(input.len()));
+            let (start, count) = (message.bytes.len(), frame.remaining.min(input.len()));
             // Reserved only now, so that a client that announces a frame and sends none holds nothing.
             if start + count > UNBUDGETED_BYTES {
                 let size = match frame.is_final {
-                    true => start + frame.missing,
+                    true => start + frame.remaining,
                     false => MESSAGE_BYTES_MAX,
                 };
                 if message.permit.is_none() {
-                    return Ok(Step::NeedMemory(size));
+                    return Ok(DecodeResult::NeedMemory(size));
                 }
                 message.bytes.reserve_exact(size - start);
             }
@@ -82,14 +82,14 @@ impl Decoder {
             input.advance(count);
             unmask(&mut message.bytes[start..], frame.mask);
             frame.mask.rotate_left(count % 4);
-            frame.missing -= count;
-            if frame.missing > 0 {
-                return Ok(Step::NeedInput);
+            frame.remaining -= count;
+            if frame.remaining > 0 {
+                return Ok(DecodeResult::NeedInput);
             }
             let is_final = frame.is_final;
             self.frame = None;
             if let Some(message) = self.message.take_if(|_| is_final) {
-                return message.finish().map(Step::Message);
+                return message.finish().map(DecodeResult::Message);
             }
         }
     }
@@ -102,11 +102,11 @@ impl Decoder {
     }
 
     /// Returns `None` if a data frame has started. A control frame is consumed only when it is complete.
-    fn start_frame(&mut self, input: &mut BytesMut) -> Result<Option<Step>, ReadError> {
+    fn start_frame(&mut self, input: &mut BytesMut) -> Result<Option<DecodeResult>, ReadError> {
         let mut cursor = Cursor::new(&input[..]);
         let parsed = FrameHeader::parse(&mut cursor).map_err(|_| ReadError::Invalid)?;
         let Some((header, length)) = parsed else {
-            return Ok(Some(Step::NeedInput));
+            return Ok(Some(DecodeResult::NeedInput));
         };
         let header_bytes = cursor.position() as usize;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
@@ -118,15 +118,18 @@ impl Decoder {
         match (header.opcode, received) {
             (OpCode::Control(kind), _) if header.is_final && length <= CONTROL_BYTES_MAX => {
                 let Some(payload) = input.get(header_bytes..header_bytes + length) else {
-                    return Ok(Some(Step::NeedInput));
+                    return Ok(Some(DecodeResult::NeedInput));
                 };
                 let mut payload = payload.to_vec();
                 input.advance(header_bytes + length);
                 unmask(&mut payload, mask);
-                return Ok(Some(Step::Message(control(kind, payload.into())?)));
+                return Ok(Some(DecodeResult::Message(decode_control(
+                    kind,
+                    payload.into(),
+                )?)));
             }
             (OpCode::Data(kind @ (Data::Text | Data::Binary)), None) => {
-                self.message = Some(Partial {
+                self.message = Some(PartialMessage {
                     is_text: matches!(kind, Data::Text),
                     bytes: Vec::new(),
                     permit: None,
@@ -142,26 +145,26 @@ impl Decoder {
         self.frame = Some(Frame {
             is_final: header.is_final,
             mask,
-            missing: length,
+            remaining: length,
         });
         Ok(None)
     }
 }
 
-impl Partial {
+impl PartialMessage {
     fn finish(self) -> Result<Message, ReadError> {
         let bytes = match self.permit {
             Some(permit) => permit.attach(self.bytes.into()),
             None => Bytes::from(self.bytes),
         };
         match self.is_text {
-            true => text(bytes).map(Message::Text),
+            true => decode_text(bytes).map(Message::Text),
             false => Ok(Message::Binary(bytes)),
         }
     }
 }
 
-fn control(kind: Control, mut payload: Bytes) -> Result<Message, ReadError> {
+fn decode_control(kind: Control, mut payload: Bytes) -> Result<Message, ReadError> {
     match kind {
         Control::Ping => Ok(Message::Ping(payload)),
         Control::Pong => Ok(Message::Pong(payload)),
@@ -171,14 +174,14 @@ fn control(kind: Control, mut payload: Bytes) -> Result<Message, ReadError> {
             if !CloseCode::from(code).is_allowed() {
                 return Err(ReadError::Invalid);
             }
-            let reason = text(payload)?;
+            let reason = decode_text(payload)?;
             Ok(Message::Close(Some(CloseFrame { code, reason })))
         }
         Control::Close | Control::Reserved(_) => Err(ReadError::Invalid),
     }
 }
 
-fn text(bytes: Bytes) -> Result<Utf8Bytes, ReadError> {
+fn decode_text(bytes: Bytes) -> Result<Utf8Bytes, ReadError> {
     Utf8Bytes::try_from(bytes).map_err(|_| ReadError::Invalid)
 }
 
@@ -219,9 +222,9 @@ pub(super) mod tests {
             input.extend_from_slice(piece);
             loop {
                 match decoder.step(&mut input)? {
-                    Step::Message(message) => messages.push(message),
-                    Step::NeedMemory(_) => decoder.grant(Permit::default()),
-                    Step::NeedInput => break,
+                    DecodeResult::Message(message) => messages.push(message),
+                    DecodeResult::NeedMemory(_) => decoder.grant(Permit::default()),
+                    DecodeResult::NeedInput => break,
                 }
             }
         }
@@ -272,16 +275,17 @@ pub(super) mod tests {
             ("half a close code", frame(0x88, b"\x03")),
             ("a reserved close code", frame(0x88, b"\x03\xed")),
         ];
-        for (what, bytes) in violations {
-            assert_eq!(decode(&bytes, 1), Err(ReadError::Invalid), "{what}");
+        for (violation, bytes) in violations {
+            assert_eq!(decode(&bytes, 1), Err(ReadError::Invalid), "{violation}");
         }
     }
 
     #[test]
     fn the_size_limit_covers_all_fragments() {
         let start = frame(0x02, &vec![0; MESSAGE_BYTES_MAX]);
-        let with = |end: &[u8]| decode(&[start.clone(), frame(0x80, end)].concat(), 8_192);
-        assert!(with(b"").is_ok());
-        assert_eq!(with(b"x"), Err(ReadError::TooLarge));
+        let decode_with_tail =
+            |tail: &[u8]| decode(&[start.clone(), frame(0x80, tail)].concat(), 8_192);
+        assert!(decode_with_tail(b"").is_ok());
+        assert_eq!(decode_with_tail(b"x"), Err(ReadError::TooLarge));
     }
 }

@@ -10,7 +10,7 @@ mod upgrade;
 use axum::extract::ws::{CloseFrame, close_code};
 
 pub(crate) use decoder::ReadError;
-pub(crate) use socket::{Account, WebSocket};
+pub(crate) use socket::{BudgetAccount, WebSocket};
 pub(crate) use upgrade::Upgrade;
 
 /// Tells the client to reconnect to another node.
@@ -29,7 +29,7 @@ pub(crate) fn protocol_error(reason: &'static str) -> CloseFrame {
 }
 
 /// Tells the client why its frame could not be read.
-pub(crate) fn unreadable(error: ReadError) -> CloseFrame {
+pub(crate) fn close_frame_for(error: ReadError) -> CloseFrame {
     match error {
         ReadError::TooLarge => CloseFrame {
             code: close_code::SIZE,

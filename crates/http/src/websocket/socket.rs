@@ -17,7 +17,7 @@ use tungstenite::protocol::frame::{
     coding::{Control, Data, OpCode},
 };
 
-use super::decoder::{Decoder, ReadError, Step};
+use super::decoder::{DecodeResult, Decoder, ReadError};
 
 const INPUT_BYTES: usize = 8 * 1024;
 /// How long a client may take to finish a message that holds memory.
@@ -28,15 +28,15 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The share of a port's request budget that a connection's messages count against.
 #[derive(Clone)]
-pub(crate) struct Account {
+pub(crate) struct BudgetAccount {
     pub(crate) budget: Arc<Budget>,
-    pub(crate) client: String,
+    pub(crate) owner: String,
     pub(crate) address: IpAddr,
 }
 
-impl Account {
+impl BudgetAccount {
     async fn reserve(self, bytes: usize) -> Option<Permit> {
-        let permit = self.budget.reserve(&self.client, bytes, MEMORY_WAIT).await;
+        let permit = self.budget.reserve(&self.owner, bytes, MEMORY_WAIT).await;
         if permit.is_none() {
             drop(Overload::Requests.refuse(&self.address));
         }
@@ -46,38 +46,38 @@ impl Account {
 
 pub(crate) struct WebSocket<S = TokioIo<Upgraded>> {
     stream: S,
-    account: Account,
+    account: BudgetAccount,
     input: BytesMut,
     decoder: Decoder,
     /// Kept here so that a cancelled `recv` does not lose its place in the budget's queue.
-    reserving: Option<BoxFuture<'static, Option<Permit>>>,
+    pending_permit: Option<BoxFuture<'static, Option<Permit>>>,
     /// Set while an unfinished message holds memory.
     deadline: Option<Instant>,
     /// The unsent part of the reply to a ping or close frame.
     reply: Option<Bytes>,
-    reading: Reading,
+    read_state: ReadState,
     /// False after a close frame, and after a frame that was sent in part.
     may_send: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reading {
+enum ReadState {
     Open,
     Closed,
     Failed,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
-    pub(super) fn new(stream: S, account: Account) -> Self {
+    pub(super) fn new(stream: S, account: BudgetAccount) -> Self {
         Self {
             stream,
             account,
             input: BytesMut::with_capacity(INPUT_BYTES),
             decoder: Decoder::default(),
-            reserving: None,
+            pending_permit: None,
             deadline: None,
             reply: None,
-            reading: Reading::Open,
+            read_state: ReadState::Open,
             may_send: true,
         }
     }
@@ -85,7 +85,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     /// Receives a message, or `None` after a close frame or an error. Cancel-safe. A large message counts against the
     /// budget until it is dropped.
     pub(crate) async fn recv(&mut self) -> Option<Result<Message, ReadError>> {
-        if self.reading != Reading::Open {
+        if self.read_state != ReadState::Open {
             return None;
         }
         let received = self.read_message().await;
@@ -96,11 +96,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
             Ok(Message::Close(frame)) => {
                 self.queue_reply(Message::Close(frame.clone()));
                 self.may_send = false;
-                self.reading = Reading::Closed;
+                self.read_state = ReadState::Closed;
             }
-            Err(_) => self.reading = Reading::Failed,
+            Err(_) => self.read_state = ReadState::Failed,
         }
-        if self.reading != Reading::Open {
+        if self.read_state != ReadState::Open {
             self.decoder = Decoder::default();
         }
         Some(received)
@@ -127,10 +127,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     pub(crate) async fn finish_close(mut self) {
         let closing = async {
             while self.recv().await.is_some() {}
-            match self.reading {
+            match self.read_state {
                 // Frames cannot be told apart any more, and a shutdown discards the input.
-                Reading::Failed => self.stream.shutdown().await,
-                Reading::Open | Reading::Closed => self.send_reply().await,
+                ReadState::Failed => self.stream.shutdown().await,
+                ReadState::Open | ReadState::Closed => self.send_reply().await,
             }
         };
         let _ = timeout(CLOSE_TIMEOUT, closing).await;
@@ -138,24 +138,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
 
     async fn read_message(&mut self) -> Result<Message, ReadError> {
         let deadline = self.deadline;
-        within(deadline, self.send_reply()).await?;
+        with_deadline(deadline, self.send_reply()).await?;
         loop {
             match self.decoder.step(&mut self.input)? {
-                Step::Message(message) => return Ok(message),
-                Step::NeedInput => {
+                DecodeResult::Message(message) => return Ok(message),
+                DecodeResult::NeedInput => {
                     // At most a part of a control frame is left, so this reuses the allocation.
                     self.input.reserve(INPUT_BYTES / 2);
-                    if within(self.deadline, self.stream.read_buf(&mut self.input)).await? == 0 {
+                    if with_deadline(self.deadline, self.stream.read_buf(&mut self.input)).await?
+                        == 0
+                    {
                         return Err(ReadError::Disconnected);
                     }
                 }
-                Step::NeedMemory(bytes) => {
+                DecodeResult::NeedMemory(bytes) => {
                     let account = &self.account;
                     let reserving = self
-                        .reserving
+                        .pending_permit
                         .get_or_insert_with(|| account.clone().reserve(bytes).boxed());
                     let permit = reserving.await;
-                    self.reserving = None;
+                    self.pending_permit = None;
                     self.decoder.grant(permit.ok_or(ReadError::Overloaded)?);
                     self.deadline = Some(Instant::now() + MESSAGE_TIMEOUT);
                 }
@@ -182,7 +184,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     }
 }
 
-async fn within<T>(
+async fn with_deadline<T>(
     deadline: Option<Instant>,
     operation: impl Future<Output = io::Result<T>>,
 ) -> Result<T, ReadError> {
@@ -230,9 +232,9 @@ mod tests {
     async fn socket(budget: &Arc<Budget>, input: &[u8]) -> (WebSocket<DuplexStream>, DuplexStream) {
         let (server, mut client) = duplex(4 * SHARE);
         client.write_all(input).await.expect("written");
-        let account = Account {
+        let account = BudgetAccount {
             budget: Arc::clone(budget),
-            client: "client".to_owned(),
+            owner: "client".to_owned(),
             address: IpAddr::from([127, 0, 0, 1]),
         };
         (WebSocket::new(server, account), client)

@@ -10,7 +10,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tungstenite::handshake::derive_accept_key;
 
-use super::socket::{Account, WebSocket};
+use super::socket::{BudgetAccount, WebSocket};
 
 /// A valid request to open a WebSocket.
 pub(crate) struct Upgrade {
@@ -39,7 +39,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Upgrade {
 
 impl Upgrade {
     /// Returns the response that accepts the request. `serve` runs once it is sent.
-    pub(crate) fn accept<S, F>(self, account: Account, serve: S) -> Response
+    pub(crate) fn accept<S, F>(self, account: BudgetAccount, serve: S) -> Response
     where
         S: FnOnce(WebSocket) -> F + Send + 'static,
         F: Future<Output = ()> + Send + 'static,

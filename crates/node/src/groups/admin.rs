@@ -6,21 +6,21 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use serde::Serialize;
 use tokio::time::timeout;
 use tonic::Status;
-use trellis_queue::{GroupEntry, LeaderCommand, Machine, RoutingTable, Rule};
+use trellis_queue::{GroupEntry, LeaderCommand, Machine, RoutingRule, RoutingTable};
 use trellis_rpc::{
-    ClusterId, Lane, PeerChannel,
-    pb::{self, link_client::LinkClient, order_request},
-    queue::routing_table,
+    ChannelKind, ClusterId, PeerChannel,
+    codec::decode_routing_table,
+    pb::{self, group_change_request, link_client::LinkClient},
 };
 use trellis_types::{GroupId, NodeId, TubeName, limits};
 
 use super::{
-    RECONNECT,
+    RECONNECT_GRACE,
     rollout::{self, adopt},
 };
-use crate::membership::{HOPS_MAX, Refused, SharedState, changes};
+use crate::membership::{AdminError, ClusterContext, HOPS_MAX, admin};
 
-pub(crate) use order_request::Order;
+pub(crate) use group_change_request::GroupChange;
 
 /// The feature level that introduced groups.
 const GROUPS_LEVEL: u32 = 2;
@@ -28,87 +28,102 @@ const GROUPS_LEVEL: u32 = 2;
 /// The timeout for a forwarded change.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
 
-type Outcome = Result<String, Refused>;
+type ChangeResult = Result<String, AdminError>;
 
 /// Reads the locally applied state.
-pub(super) fn with_machine<R>(state: &SharedState, read: impl FnOnce(&Machine) -> R) -> Option<R> {
-    let consensus = state.consensus.get()?;
+pub(super) fn with_machine<R>(
+    context: &ClusterContext,
+    read: impl FnOnce(&Machine) -> R,
+) -> Option<R> {
+    let consensus = context.consensus.get()?;
     Some(consensus.with_machine(read))
 }
 
-pub(super) fn cluster_words(cluster: ClusterId) -> [u64; 2] {
+pub(super) fn split_cluster_id(cluster: ClusterId) -> [u64; 2] {
     let low = |word: u128| u64::try_from(word & u128::from(u64::MAX)).unwrap_or_default();
     [low(cluster.0 >> 64), low(cluster.0)]
 }
 
-pub(super) fn client(
-    state: &SharedState,
+pub(super) fn link_client(
+    context: &ClusterContext,
     address: &str,
 ) -> Result<LinkClient<PeerChannel>, Status> {
-    let channel = state
+    let channel = context
         .peers
-        .channel(NodeId::default(), address, Lane::Control)?;
+        .channel(NodeId::default(), address, ChannelKind::Control)?;
     Ok(LinkClient::new(channel))
 }
 
 /// Submits a change. It can be called on any node.
-pub(crate) async fn submit_change(state: &Arc<SharedState>, order: Order) -> Outcome {
-    let request = pb::OrderRequest {
-        order: Some(order),
-        hops: HOPS_MAX,
+pub(crate) async fn submit_change(
+    context: &Arc<ClusterContext>,
+    change: GroupChange,
+) -> ChangeResult {
+    let request = pb::GroupChangeRequest {
+        group_change: Some(change),
+        hops_left: HOPS_MAX,
     };
-    match route_change(state, request).await {
+    match route_change(context, request).await {
         Ok(pb::ChangeReply {
-            refused: None,
-            done,
+            error: None,
+            summary,
             ..
-        }) => Ok(done),
+        }) => Ok(summary),
         Ok(pb::ChangeReply {
-            refused: Some(why),
-            again,
+            error: Some(reason),
+            retryable: is_retryable,
             ..
-        }) => Err(Refused { why, again }),
+        }) => Err(AdminError {
+            reason,
+            retryable: is_retryable,
+        }),
         Err(status) => Err(retryable(status.message())),
     }
 }
 
 pub(super) async fn route_change(
-    state: &Arc<SharedState>,
-    request: pb::OrderRequest,
+    context: &Arc<ClusterContext>,
+    request: pb::GroupChangeRequest,
 ) -> Result<pb::ChangeReply, Status> {
     // When group 0 itself is replaced, every other group has to record that on its own.
     let replaces_group_0 = matches!(
-        &request.order,
-        Some(Order::Replace(order_request::Replace { number: 0, .. }))
+        &request.group_change,
+        Some(GroupChange::Replace(group_change_request::Replace {
+            number: 0,
+            ..
+        }))
     );
-    let others = with_machine(state, |machine| match machine.group() {
+    let group_0 = with_machine(context, |machine| match machine.group() {
         GroupId(0) => None,
         _ if replaces_group_0 => None,
         _ => machine.routing()?.group(GroupId(0)).cloned(),
     });
-    let next = match others.flatten() {
+    let addresses = match group_0.flatten() {
         Some(group) => group.addresses,
-        None if state.leads().is_some() => {
-            let Some(order) = request.order else {
-                return Ok(changes::reply(Err(permanent(
+        None if context.leader_term().is_some() => {
+            let Some(change) = request.group_change else {
+                return Ok(admin::change_reply(Err(permanent(
                     "this version does not support the requested change; upgrade the node",
                 ))));
             };
-            return Ok(changes::reply(execute_change(state, order).await));
+            return Ok(admin::change_reply(execute_change(context, change).await));
         }
-        None => match changes::leader_address(state, request.hops) {
+        None => match admin::forward_target(context, request.hops_left) {
             Some((_, address)) => vec![address],
-            None => return Ok(changes::no_leader(state)),
+            None => return Ok(admin::no_leader_reply(context)),
         },
     };
-    let Some(hops) = request.hops.checked_sub(1) else {
-        return Ok(changes::reply(Err(retryable(
+    let Some(hops_left) = request.hops_left.checked_sub(1) else {
+        return Ok(admin::change_reply(Err(retryable(
             "group 0 currently has no leader",
         ))));
     };
-    let request = pb::OrderRequest { hops, ..request };
-    for address in &next {
-        let response = async { client(state, address)?.order(request.clone()).await };
+    let request = pb::GroupChangeRequest {
+        hops_left,
+        ..request
+    };
+    for address in &addresses {
+        let response = async { link_client(context, address)?.order(request.clone()).await };
         match timeout(FORWARD_TIMEOUT, response).await {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
             Ok(Err(_)) => {}
@@ -116,34 +131,34 @@ pub(super) async fn route_change(
             Err(_) => break,
         }
     }
-    Ok(changes::reply(Err(retryable(format!(
+    Ok(admin::change_reply(Err(retryable(format!(
         "no node of group 0 responds at {}",
-        next.join(", ")
+        addresses.join(", ")
     )))))
 }
 
-async fn execute_change(state: &Arc<SharedState>, order: Order) -> Outcome {
-    rollout::has_begun(state).await?;
-    let level = with_machine(state, Machine::feature_level).unwrap_or_default();
+async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> ChangeResult {
+    rollout::wait_for_feature_level(context).await?;
+    let level = with_machine(context, Machine::feature_level).unwrap_or_default();
     if level < GROUPS_LEVEL {
         return Err(permanent(
             "some members of this cluster do not support groups: finish the upgrade first (`trellis upgrade finish`)",
         ));
     }
-    match order {
-        Order::Add(address) => add(state, &address).await,
-        Order::Remove(number) => remove(state, group_id(number)?).await,
-        Order::Replace(order_request::Replace { number, address }) => {
-            replace(state, group_id(number)?, &address).await
+    match change {
+        GroupChange::Add(address) => add(context, &address).await,
+        GroupChange::Remove(number) => remove(context, group_id(number)?).await,
+        GroupChange::Replace(group_change_request::Replace { number, address }) => {
+            replace(context, group_id(number)?, &address).await
         }
-        Order::Place(order_request::Place { pattern, to }) => {
+        GroupChange::Place(group_change_request::Place { pattern, to }) => {
             let to = to.into_iter().map(group_id).collect::<Result<_, _>>()?;
-            place(state, pattern, to).await
+            place(context, pattern, to).await
         }
     }
 }
 
-fn group_id(number: u32) -> Result<GroupId, Refused> {
+fn group_id(number: u32) -> Result<GroupId, AdminError> {
     let number = u16::try_from(number).ok();
     let number = number.filter(|number| *number < limits::GROUPS_MAX);
     number.map(GroupId).ok_or_else(|| {
@@ -155,66 +170,73 @@ fn group_id(number: u32) -> Result<GroupId, Refused> {
 }
 
 /// Returns the routing table, or a single-group table if there is none yet.
-fn current_table(state: &SharedState) -> Result<RoutingTable, Refused> {
-    let known = with_machine(state, |machine| machine.routing().cloned());
-    let own = own_entry(state, GroupId(0))?;
-    Ok(known
+fn current_table(context: &ClusterContext) -> Result<RoutingTable, AdminError> {
+    let stored = with_machine(context, |machine| machine.routing().cloned());
+    let local_entry = local_group_entry(context, GroupId(0))?;
+    Ok(stored
         .flatten()
-        .unwrap_or_else(|| RoutingTable::new(0, vec![own], [])))
+        .unwrap_or_else(|| RoutingTable::new(0, vec![local_entry], [])))
 }
 
-pub(super) fn own_entry(state: &SharedState, number: GroupId) -> Result<GroupEntry, Refused> {
-    let cluster = state.cluster();
+pub(super) fn local_group_entry(
+    context: &ClusterContext,
+    number: GroupId,
+) -> Result<GroupEntry, AdminError> {
+    let cluster = context.cluster();
     let cluster = cluster.ok_or_else(|| retryable("this node is not part of a cluster yet"))?;
     Ok(GroupEntry {
         number,
-        cluster: cluster_words(cluster),
-        addresses: addresses(state),
+        cluster_id: split_cluster_id(cluster),
+        addresses: member_addresses(context),
     })
 }
 
-pub(super) fn addresses(state: &SharedState) -> Vec<String> {
-    let members = state.membership().members.into_values();
+pub(super) fn member_addresses(context: &ClusterContext) -> Vec<String> {
+    let members = context.membership().members.into_values();
     members.map(|member| member.address).collect()
 }
 
 /// Commits `groups` and `rules` as the next version of the table.
 pub(super) async fn commit_table(
-    state: &SharedState,
+    context: &ClusterContext,
     table: &RoutingTable,
     groups: Vec<GroupEntry>,
-    rules: Vec<Rule>,
-) -> Result<RoutingTable, Refused> {
+    rules: Vec<RoutingRule>,
+) -> Result<RoutingTable, AdminError> {
     let next = RoutingTable::new(table.version + 1, groups, rules);
     let command = LeaderCommand::SetRouting(Box::new(next.clone()));
-    changes::propose(state, vec![command])
+    admin::propose(context, vec![command])
         .await
         .map_err(retryable)?;
     Ok(next)
 }
 
-fn rules(table: &RoutingTable) -> Vec<Rule> {
+fn rules(table: &RoutingTable) -> Vec<RoutingRule> {
     table.rules().cloned().collect()
 }
 
-async fn add(state: &Arc<SharedState>, address: &str) -> Outcome {
-    let _guard = state.changing.lock().await;
-    let found = adopt(state, address, GroupId(0), None).await?;
-    let cluster = [found.cluster_high, found.cluster_low];
-    let table = current_table(state)?;
-    if let Some(known) = table.groups.iter().find(|group| group.cluster == cluster) {
-        return Err(permanent(match known.number {
+async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
+    let _guard = context.change_lock.lock().await;
+    let target = adopt(context, address, GroupId(0), None).await?;
+    let cluster_id = [target.cluster_high, target.cluster_low];
+    let table = current_table(context)?;
+    if let Some(existing) = table
+        .groups
+        .iter()
+        .find(|group| group.cluster_id == cluster_id)
+    {
+        return Err(permanent(match existing.number {
             GroupId(0) => {
                 format!("{address} is a node of group 0; a new group must be a separate cluster")
             }
-            number if known.addresses.is_empty() => format!(
+            number if existing.addresses.is_empty() => format!(
                 "{address} is a node of the removed group {number}, which cannot be added again: restart its nodes \
                  with empty data directories"
             ),
             number => format!("{address} is already a node of group {number}"),
         }));
     }
-    if !found.fresh || found.version > 0 {
+    if !target.is_fresh || target.routing_version > 0 {
         return Err(permanent(format!(
             "the cluster at {address} has or had jobs whose IDs clients may know: a new group must start with empty \
              data directories"
@@ -223,25 +245,25 @@ async fn add(state: &Arc<SharedState>, address: &str) -> Outcome {
     let last = table.groups.iter().map(|group| group.number.0).max();
     let number = group_id(u32::from(last.unwrap_or_default()) + 1)?;
     let mut groups = table.groups.clone();
-    let nodes = found.addresses.len();
+    let nodes = target.addresses.len();
     groups.push(GroupEntry {
         number,
-        cluster,
-        addresses: found.addresses,
+        cluster_id,
+        addresses: target.addresses,
     });
-    let table = commit_table(state, &table, groups, rules(&table)).await?;
-    adopt(state, address, number, Some(&table)).await?;
+    let table = commit_table(context, &table, groups, rules(&table)).await?;
+    adopt(context, address, number, Some(&table)).await?;
     // Until they have reconnected, clients of both groups may see only one group.
-    tokio::time::sleep(RECONNECT + Duration::from_millis(500)).await;
+    tokio::time::sleep(RECONNECT_GRACE + Duration::from_millis(500)).await;
     Ok(format!(
         "added group {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"
     ))
 }
 
-async fn replace(state: &Arc<SharedState>, number: GroupId, address: &str) -> Outcome {
-    let _guard = state.changing.lock().await;
-    let own = with_machine(state, Machine::group).unwrap_or_default();
-    if number == own {
+async fn replace(context: &Arc<ClusterContext>, number: GroupId, address: &str) -> ChangeResult {
+    let _guard = context.change_lock.lock().await;
+    let local_group = with_machine(context, Machine::group).unwrap_or_default();
+    if number == local_group {
         return Err(permanent(format!(
             "this node belongs to group {number}: send the command to a node of another group{}",
             match number {
@@ -251,39 +273,39 @@ async fn replace(state: &Arc<SharedState>, number: GroupId, address: &str) -> Ou
             }
         )));
     }
-    let table = current_table(state)?;
+    let table = current_table(context)?;
     if table.group(number).is_none() {
         return Err(permanent(format!(
             "cannot replace group {number}: it does not exist"
         )));
     }
-    let found = adopt(state, address, number, None).await?;
-    if found.number != u32::from(number.0) {
+    let target = adopt(context, address, number, None).await?;
+    if target.group != u32::from(number.0) {
         return Err(permanent(format!(
             "the cluster at {address} is group {}, not a copy of group {number}: restore a backup of the group that \
              you are replacing",
-            found.number
+            target.group
         )));
     }
     let mut groups = table.groups.clone();
     for group in groups.iter_mut().filter(|group| group.number == number) {
-        group.cluster = [found.cluster_high, found.cluster_low];
-        group.addresses.clone_from(&found.addresses);
+        group.cluster_id = [target.cluster_high, target.cluster_low];
+        group.addresses.clone_from(&target.addresses);
     }
-    let table = commit_table(state, &table, groups, rules(&table)).await?;
+    let table = commit_table(context, &table, groups, rules(&table)).await?;
     if number != GroupId(0) {
-        adopt(state, address, number, Some(&table)).await?;
+        adopt(context, address, number, Some(&table)).await?;
     }
     Ok(format!(
-        "group {own} now uses the cluster at {address} as group {number}"
+        "group {local_group} now uses the cluster at {address} as group {number}"
     ))
 }
 
-async fn remove(state: &Arc<SharedState>, number: GroupId) -> Outcome {
-    let _guard = state.changing.lock().await;
-    let table = current_table(state)?;
-    let known = table.group(number).filter(|_| number != GroupId(0));
-    let Some(entry) = known.filter(|group| !group.addresses.is_empty()) else {
+async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult {
+    let _guard = context.change_lock.lock().await;
+    let table = current_table(context)?;
+    let existing = table.group(number).filter(|_| number != GroupId(0));
+    let Some(entry) = existing.filter(|group| !group.addresses.is_empty()) else {
         return Err(permanent(match number {
             GroupId(0) => "group 0 stores the routing table and cannot be removed".to_owned(),
             _ => format!("group {number} does not exist"),
@@ -295,11 +317,11 @@ async fn remove(state: &Arc<SharedState>, number: GroupId) -> Outcome {
             rule.pattern
         )));
     }
-    let found = rollout::ask(state, entry, None).await?;
-    if found.jobs > 0 {
+    let target = rollout::adopt_in_group(context, entry, None).await?;
+    if target.jobs > 0 {
         return Err(permanent(format!(
             "group {number} has {} jobs; let workers finish them first",
-            found.jobs
+            target.jobs
         )));
     }
     let mut groups = table.groups.clone();
@@ -307,13 +329,13 @@ async fn remove(state: &Arc<SharedState>, number: GroupId) -> Outcome {
     for group in groups.iter_mut().filter(|group| group.number == number) {
         group.addresses.clear();
     }
-    commit_table(state, &table, groups, rules(&table)).await?;
+    commit_table(context, &table, groups, rules(&table)).await?;
     Ok(format!("removed group {number}; its nodes can be stopped"))
 }
 
 /// Assigns the tubes that match `pattern` to groups. An empty `to` removes the rule, so that the other rules
 /// apply.
-async fn place(state: &Arc<SharedState>, pattern: String, to: Vec<GroupId>) -> Outcome {
+async fn place(context: &Arc<ClusterContext>, pattern: String, to: Vec<GroupId>) -> ChangeResult {
     let prefix = pattern.strip_suffix('*');
     let example = prefix.map_or_else(|| pattern.clone(), |prefix| format!("{prefix}x"));
     if TubeName::parse(example.as_bytes()).is_err() {
@@ -321,12 +343,12 @@ async fn place(state: &Arc<SharedState>, pattern: String, to: Vec<GroupId>) -> O
             "invalid pattern {pattern:?}; expected a tube name, or a prefix followed by *"
         )));
     }
-    let _guard = state.changing.lock().await;
+    let _guard = context.change_lock.lock().await;
     // First complete or roll back any placement that a previous leader started.
-    let begun = rollout::settle(state).await;
-    let table = current_table(state)?;
+    let previous_placement = rollout::finish_placement(context).await;
+    let table = current_table(context)?;
     if table.rules().any(|rule| rule.from.is_some()) {
-        return Err(begun
+        return Err(previous_placement
             .err()
             .unwrap_or_else(|| retryable("another placement is in progress")));
     }
@@ -345,15 +367,15 @@ async fn place(state: &Arc<SharedState>, pattern: String, to: Vec<GroupId>) -> O
         ));
     }
     let mut rules = rules(&table);
-    let before = rules.iter().position(|rule| rule.pattern == pattern);
-    let before = before.map(|place| rules.remove(place));
-    if before.as_ref().is_some_and(|rule| rule.to == to) {
+    let old_rule = rules.iter().position(|rule| rule.pattern == pattern);
+    let old_rule = old_rule.map(|index| rules.remove(index));
+    if old_rule.as_ref().is_some_and(|rule| rule.to == to) {
         return Ok(format!(
             "{pattern} already belongs to {}",
             format_groups(&to)
         ));
     }
-    if to.is_empty() && before.is_none() {
+    if to.is_empty() && old_rule.is_none() {
         return Err(permanent(format!(
             "{pattern} has no placement rule; see `trellis group list`"
         )));
@@ -364,13 +386,13 @@ async fn place(state: &Arc<SharedState>, pattern: String, to: Vec<GroupId>) -> O
             limits::ROUTING_RULES_MAX
         )));
     }
-    rules.push(Rule {
+    rules.push(RoutingRule {
         pattern: pattern.clone(),
         to: to.clone(),
-        from: Some(before.map(|rule| rule.to).unwrap_or_default()),
+        from: Some(old_rule.map(|rule| rule.to).unwrap_or_default()),
     });
-    commit_table(state, &table, table.groups.clone(), rules).await?;
-    rollout::settle(state).await?;
+    commit_table(context, &table, table.groups.clone(), rules).await?;
+    rollout::finish_placement(context).await?;
     Ok(match to.is_empty() {
         true => {
             format!("removed the rule for {pattern}; the remaining rules now apply to its tubes")
@@ -387,17 +409,17 @@ fn format_groups(groups: &[GroupId]) -> String {
     }
 }
 
-pub(super) fn retryable(why: impl Into<String>) -> Refused {
-    Refused {
-        why: why.into(),
-        again: true,
+pub(super) fn retryable(reason: impl Into<String>) -> AdminError {
+    AdminError {
+        reason: reason.into(),
+        retryable: true,
     }
 }
 
-pub(super) fn permanent(why: impl Into<String>) -> Refused {
-    Refused {
-        why: why.into(),
-        again: false,
+pub(super) fn permanent(reason: impl Into<String>) -> AdminError {
+    AdminError {
+        reason: reason.into(),
+        retryable: false,
     }
 }
 
@@ -438,15 +460,16 @@ pub struct ListedRule {
 }
 
 /// Lists the groups and rules from this node's local state.
-pub(crate) fn overview(state: &SharedState) -> GroupsOverview {
-    let known = with_machine(state, |machine| {
+pub(crate) fn overview(context: &ClusterContext) -> GroupsOverview {
+    let stored = with_machine(context, |machine| {
         (machine.group(), machine.routing().cloned())
     });
-    let (group, table) = known.unwrap_or_default();
-    let own = own_entry(state, group).ok();
-    let table = table.unwrap_or_else(|| RoutingTable::new(0, own.into_iter().collect(), []));
-    let listed = |entry: &GroupEntry| {
-        let [high, low] = entry.cluster;
+    let (group, table) = stored.unwrap_or_default();
+    let local_entry = local_group_entry(context, group).ok();
+    let table =
+        table.unwrap_or_else(|| RoutingTable::new(0, local_entry.into_iter().collect(), []));
+    let to_listed = |entry: &GroupEntry| {
+        let [high, low] = entry.cluster_id;
         ListedGroup {
             group: entry.number,
             cluster: ClusterId((u128::from(high) << 64) | u128::from(low)).to_string(),
@@ -460,7 +483,7 @@ pub(crate) fn overview(state: &SharedState) -> GroupsOverview {
     GroupsOverview {
         group,
         version: table.version,
-        groups: live.map(listed).collect(),
+        groups: live.map(to_listed).collect(),
         rules: table
             .rules()
             .map(|rule| ListedRule {
@@ -474,5 +497,5 @@ pub(crate) fn overview(state: &SharedState) -> GroupsOverview {
 
 /// Decodes a routing table received from another node.
 pub(super) fn decode_table(table: pb::RoutingTable) -> Result<RoutingTable, Status> {
-    routing_table(table).ok_or_else(|| Status::invalid_argument("no routing table"))
+    decode_routing_table(table).ok_or_else(|| Status::invalid_argument("no routing table"))
 }

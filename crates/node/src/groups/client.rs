@@ -12,260 +12,282 @@ use trellis_queue::RoutingTable;
 use trellis_types::{ConnectionId, GroupId};
 
 use super::{
-    LegEvent, LegRequest,
+    GroupEvent, GroupRequest,
     link::{
         self,
         client::RemoteSession,
-        session::{EventCallback, LegSession},
+        session::{EventCallback, GroupSession},
     },
-    router::{Action, Router},
+    router::{Router, RouterAction},
 };
 use crate::{
-    Answer, Call, CloseReason, Core, Line, Refused, ReplySink, Session,
-    call::Noted,
-    origin::{Kind, Phase},
-    shedding::{CHECK_INTERVAL, Shedding},
+    CloseReason, DataPlane, OpenSessionError, ReplyQueue, ReplySink, Session, SessionReply,
+    SessionRequest,
+    drain_policy::{CHECK_INTERVAL, ClientDrain},
+    request::RequestStats,
+    session::{Phase, SessionKind},
 };
 
 /// How long what a client has sent is still carried out when it has gone.
-const AFTERWARDS: Duration = Duration::from_secs(5);
+const DISCONNECT_GRACE: Duration = Duration::from_secs(5);
 
 /// When a node hears first of other groups, clients that hold no job connect again at once, others within this
 /// time: they were let in without a router.
-pub(crate) const RECONNECT: Duration = Duration::from_secs(3);
+pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 
-const RECONNECT_LOOK: Duration = Duration::from_millis(100);
+const RECONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What happens to a client.
-pub(crate) enum Event {
-    Calls(Vec<Call>),
+pub(crate) enum RouterInput {
+    Requests(Vec<SessionRequest>),
     HungUp,
     HalfClosed,
     /// The door has let go of the session.
-    Gone,
+    Disconnected,
     /// From the leg of that number.
-    Leg(GroupId, u64, LegEvent),
+    Group(GroupId, u64, GroupEvent),
 }
 
 /// The way to a client's router.
-pub(crate) struct Routing(mpsc::UnboundedSender<Event>);
+pub(crate) struct RouterHandle(mpsc::UnboundedSender<RouterInput>);
 
-impl Routing {
-    pub(crate) fn tell(&self, event: Event) {
+impl RouterHandle {
+    pub(crate) fn send(&self, input: RouterInput) {
         // The task is over when the client's connection is being closed.
-        let _ = self.0.send(event);
+        let _ = self.0.send(input);
     }
 }
 
 /// A new client of a node that knows several groups.
 pub(crate) fn connect(
-    core: &Core,
+    data_plane: &DataPlane,
     (home, table): (GroupId, Arc<RoutingTable>),
     sink: Arc<dyn ReplySink>,
-) -> Result<Session, Refused> {
-    let line = Line::new(sink);
-    let (sender, events) = mpsc::unbounded_channel();
-    let home_leg = LegSession::open(
-        core,
-        Some(line.clone()),
-        line.address(),
-        teller(&sender, home, 0),
+) -> Result<Session, OpenSessionError> {
+    let reply_queue = ReplyQueue::new(sink);
+    let (sender, inputs) = mpsc::unbounded_channel();
+    let home_session = GroupSession::open(
+        data_plane,
+        Some(reply_queue.clone()),
+        reply_queue.address(),
+        event_callback(&sender, home, 0),
     )?;
-    let id = home_leg.session().id();
-    let patience = core.0.settings.commit_timeout;
-    let client = Client {
-        core: core.clone(),
-        line: line.clone(),
+    let id = home_session.session().id();
+    let group_timeout = data_plane.0.settings.commit_timeout;
+    let task = RouterTask {
+        data_plane: data_plane.clone(),
+        reply_queue: reply_queue.clone(),
         home,
         id,
-        router: Router::new(home, table, patience),
-        home_leg: Some(home_leg),
-        legs: BTreeMap::new(),
-        opened: 0,
-        events: sender.clone(),
-        spans: false,
+        router: Router::new(home, table, group_timeout),
+        home_session: Some(home_session),
+        remote_sessions: BTreeMap::new(),
+        last_session_number: 0,
+        inputs: sender.clone(),
+        is_multi_group_waiter: false,
     };
-    core.0.groups.clients.fetch_add(1, Ordering::Relaxed);
-    tokio::spawn(client.run(events));
-    Ok(Session::routed(id, line, core.0.clone(), Routing(sender)))
+    data_plane
+        .0
+        .sharding
+        .routed_clients
+        .fetch_add(1, Ordering::Relaxed);
+    tokio::spawn(task.run(inputs));
+    Ok(Session::routed(
+        id,
+        reply_queue,
+        data_plane.0.clone(),
+        RouterHandle(sender),
+    ))
 }
 
-fn teller(events: &mpsc::UnboundedSender<Event>, group: GroupId, number: u64) -> EventCallback {
-    let events = events.clone();
-    Arc::new(move |down| {
-        let _ = events.send(Event::Leg(group, number, down));
+fn event_callback(
+    inputs: &mpsc::UnboundedSender<RouterInput>,
+    group: GroupId,
+    number: u64,
+) -> EventCallback {
+    let inputs = inputs.clone();
+    Arc::new(move |event| {
+        let _ = inputs.send(RouterInput::Group(group, number, event));
     })
 }
 
-struct Client {
-    core: Core,
-    line: Arc<Line>,
+struct RouterTask {
+    data_plane: DataPlane,
+    reply_queue: Arc<ReplyQueue>,
     home: GroupId,
     id: ConnectionId,
     router: Router,
     /// The leg at home.
-    home_leg: Option<LegSession>,
-    legs: BTreeMap<GroupId, (u64, RemoteSession)>,
+    home_session: Option<GroupSession>,
+    remote_sessions: BTreeMap<GroupId, (u64, RemoteSession)>,
     /// How many legs to others were opened.
-    opened: u64,
-    events: mpsc::UnboundedSender<Event>,
+    last_session_number: u64,
+    inputs: mpsc::UnboundedSender<RouterInput>,
     /// Counted among those that wait in several groups.
-    spans: bool,
+    is_multi_group_waiter: bool,
 }
 
-impl Client {
-    async fn run(mut self, mut events: mpsc::UnboundedReceiver<Event>) {
-        let mut table = self.core.0.groups.subscribe();
-        let mut shedding = self.core.0.shedding.subscribe();
-        let mut gone: Option<Instant> = None;
+impl RouterTask {
+    async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<RouterInput>) {
+        let mut table = self.data_plane.0.sharding.subscribe();
+        let mut drain_state = self.data_plane.0.drain.subscribe();
+        let mut exit_at: Option<Instant> = None;
         loop {
-            let drain = *shedding.borrow_and_update();
-            let next_check = drain.map(|drain| self.shed(drain));
-            self.router.draining = self.core.0.with_origin(|origin| origin.draining);
-            let wake = self.router.pump(crate::now());
-            self.count();
-            if self.perform() || gone.is_some_and(|until| until <= crate::now()) {
+            let drain = *drain_state.borrow_and_update();
+            let next_check = drain.map(|drain| self.advance_drain(drain));
+            self.router.draining = self
+                .data_plane
+                .0
+                .with_sessions(|sessions| sessions.drain_mode);
+            let wakeup = self.router.drive(crate::now());
+            self.update_waiter_count();
+            if self.run_actions() || exit_at.is_some_and(|deadline| deadline <= crate::now()) {
                 return;
             }
-            let wake = wake.into_iter().chain(gone).chain(next_check).min();
-            let woken = async {
-                match wake {
+            let wakeup = wakeup.into_iter().chain(exit_at).chain(next_check).min();
+            let timer = async {
+                match wakeup {
                     Some(at) => sleep_until(at.into()).await,
                     None => pending().await,
                 }
             };
             tokio::select! {
-                event = events.recv() => {
+                input = inputs.recv() => {
                     let now = crate::now();
-                    let mut next = event;
-                    while let Some(event) = next {
-                        if matches!(event, Event::Gone) {
-                            gone = Some(now + AFTERWARDS);
+                    let mut next = input;
+                    while let Some(input) = next {
+                        if matches!(input, RouterInput::Disconnected) {
+                            exit_at = Some(now + DISCONNECT_GRACE);
                         }
-                        self.hear(event, now);
-                        next = events.try_recv().ok();
+                        self.on_input(input, now);
+                        next = inputs.try_recv().ok();
                     }
                 }
                 changed = table.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    let known = table.borrow_and_update().clone();
-                    if let Some((_, table)) = known {
+                    let current = table.borrow_and_update().clone();
+                    if let Some((_, table)) = current {
                         self.router.update_table(table, crate::now());
                     }
                 }
-                Ok(()) = shedding.changed() => {}
-                () = woken => {}
+                Ok(()) = drain_state.changed() => {}
+                () = timer => {}
             }
         }
     }
 
     /// Takes the next step of a drain, and returns the time of the following one.
-    fn shed(&mut self, shedding: Shedding) -> Instant {
-        let mut free = vec![self.id];
-        self.core.0.keep_free(&mut free);
+    fn advance_drain(&mut self, drain: ClientDrain) -> Instant {
+        let mut without_jobs = vec![self.id];
+        self.data_plane.0.retain_without_jobs(&mut without_jobs);
         let now = crate::now();
-        self.router.shed(shedding, self.id, free.is_empty(), now);
+        self.router
+            .advance_drain(drain, self.id, without_jobs.is_empty(), now);
         now + CHECK_INTERVAL
     }
 
-    fn hear(&mut self, event: Event, now: Instant) {
-        match event {
-            Event::Calls(calls) => self.router.enqueue(calls, now),
-            Event::HungUp => self.router.hung_up(),
-            Event::HalfClosed | Event::Gone => self.router.half_closed(),
-            Event::Leg(group, number, down) => {
+    fn on_input(&mut self, input: RouterInput, now: Instant) {
+        match input {
+            RouterInput::Requests(requests) => self.router.enqueue(requests, now),
+            RouterInput::HungUp => self.router.on_hang_up(),
+            RouterInput::HalfClosed | RouterInput::Disconnected => self.router.on_input_end(),
+            RouterInput::Group(group, number, event) => {
                 let is_current = match group == self.home {
                     true => true,
-                    false => self.legs.get(&group).is_some_and(|(its, _)| *its == number),
+                    false => self
+                        .remote_sessions
+                        .get(&group)
+                        .is_some_and(|(current, _)| *current == number),
                 };
                 if is_current {
-                    if matches!(down, LegEvent::Ended(_)) {
-                        self.legs.remove(&group);
+                    if matches!(event, GroupEvent::Ended(_)) {
+                        self.remote_sessions.remove(&group);
                     }
-                    self.router.on_leg_event(group, down, now);
+                    self.router.on_group_event(group, event, now);
                 }
             }
         }
     }
 
     /// Does what the router wants; whether the client is over.
-    fn perform(&mut self) -> bool {
-        let mut answers: Vec<Answer> = Vec::new();
-        let mut noted: Vec<Noted> = Vec::new();
-        let mut calls: (GroupId, Vec<Call>) = (self.home, Vec::new());
-        let mut end = None;
-        for act in self.router.take_actions() {
-            match act {
-                Action::Answer(answer) => answers.push(answer),
-                Action::Note(what) => noted.push(what),
-                Action::Call(group, call) => {
-                    if calls.0 != group {
-                        self.note(&mut noted);
-                        self.send(&mut calls);
-                        calls.0 = group;
+    fn run_actions(&mut self) -> bool {
+        let mut replies: Vec<SessionReply> = Vec::new();
+        let mut stats: Vec<RequestStats> = Vec::new();
+        let mut batch: (GroupId, Vec<SessionRequest>) = (self.home, Vec::new());
+        let mut close_reason = None;
+        for action in self.router.take_actions() {
+            match action {
+                RouterAction::Reply(reply) => replies.push(reply),
+                RouterAction::RecordStats(request_stats) => stats.push(request_stats),
+                RouterAction::Submit(group, request) => {
+                    if batch.0 != group {
+                        self.record_stats(&mut stats);
+                        self.send_batch(&mut batch);
+                        batch.0 = group;
                     }
-                    calls.1.push(call);
+                    batch.1.push(request);
                 }
-                Action::Control(group, up) => {
-                    self.note(&mut noted);
-                    self.send(&mut calls);
-                    self.tell(group, up);
+                RouterAction::Control(group, control) => {
+                    self.record_stats(&mut stats);
+                    self.send_batch(&mut batch);
+                    self.send(group, control);
                 }
-                Action::Open(group) => {
+                RouterAction::Open(group) => {
                     // What was meant for a leg that is over must not reach the new one.
-                    self.send(&mut calls);
+                    self.send_batch(&mut batch);
                     self.open(group);
                 }
-                Action::Close(why) => end = Some(why),
+                RouterAction::Close(reason) => close_reason = Some(reason),
             }
         }
         // Before the commands: statistics count the one that asks for them.
-        self.note(&mut noted);
-        self.send(&mut calls);
-        let mut queue = !answers.is_empty() && self.line.push(answers.into_iter());
-        self.line.set_full(self.router.is_full() && end.is_none());
-        if let Some(why) = end {
-            queue |= self.line.end(why);
+        self.record_stats(&mut stats);
+        self.send_batch(&mut batch);
+        let mut must_deliver = !replies.is_empty() && self.reply_queue.push(replies.into_iter());
+        self.reply_queue
+            .set_full(self.router.is_full() && close_reason.is_none());
+        if let Some(reason) = close_reason {
+            must_deliver |= self.reply_queue.push_close(reason);
         }
-        if queue {
-            self.line.deliver();
+        if must_deliver {
+            self.reply_queue.deliver();
         }
-        if end == Some(CloseReason::HalfClosed) && !self.core.0.is_stopping() {
-            self.home_leg
+        if close_reason == Some(CloseReason::HalfClosed) && !self.data_plane.0.is_stopping() {
+            self.home_session
                 .take()
                 .into_iter()
-                .for_each(LegSession::disconnect);
-            for (_, leg) in std::mem::take(&mut self.legs).into_values() {
-                leg.disconnect();
+                .for_each(GroupSession::disconnect);
+            for (_, session) in std::mem::take(&mut self.remote_sessions).into_values() {
+                session.disconnect();
             }
         }
-        end.is_some()
+        close_reason.is_some()
     }
 
-    fn note(&self, noted: &mut Vec<Noted>) {
-        if !noted.is_empty() {
-            let noted = noted.drain(..);
-            self.core
+    fn record_stats(&self, stats: &mut Vec<RequestStats>) {
+        if !stats.is_empty() {
+            let stats = stats.drain(..);
+            self.data_plane
                 .0
-                .with_origin(|origin| origin.note(self.id, noted));
+                .with_sessions(|sessions| sessions.record_stats(self.id, stats));
         }
     }
 
-    fn send(&mut self, (group, calls): &mut (GroupId, Vec<Call>)) {
-        if !calls.is_empty() {
-            self.tell(*group, LegRequest::Calls(std::mem::take(calls)));
+    fn send_batch(&mut self, (group, requests): &mut (GroupId, Vec<SessionRequest>)) {
+        if !requests.is_empty() {
+            self.send(*group, GroupRequest::Requests(std::mem::take(requests)));
         }
     }
 
-    fn tell(&mut self, group: GroupId, up: LegRequest) {
+    fn send(&mut self, group: GroupId, request: GroupRequest) {
         if group == self.home {
-            if let Some(home_leg) = &mut self.home_leg {
-                home_leg.handle(up);
+            if let Some(home_session) = &mut self.home_session {
+                home_session.handle(request);
             }
-        } else if let Some((_, remote)) = self.legs.get_mut(&group) {
-            remote.send(up);
+        } else if let Some((_, remote)) = self.remote_sessions.get_mut(&group) {
+            remote.send(request);
         }
     }
 
@@ -273,61 +295,72 @@ impl Client {
         if group == self.home {
             return;
         }
-        self.opened += 1;
-        let tell = teller(&self.events, group, self.opened);
-        let table = self.core.0.groups.table();
+        self.last_session_number += 1;
+        let on_event = event_callback(&self.inputs, group, self.last_session_number);
+        let table = self.data_plane.0.sharding.table();
         let entry = table.as_ref().and_then(|(_, table)| table.group(group));
-        let remote = link::client::open(&self.core, entry, self.line.address(), tell);
-        self.legs.insert(group, (self.opened, remote));
+        let remote = link::client::open(
+            &self.data_plane,
+            entry,
+            self.reply_queue.address(),
+            on_event,
+        );
+        self.remote_sessions
+            .insert(group, (self.last_session_number, remote));
     }
 
     /// Tells the node what its statistics need to know of this client.
-    fn count(&mut self) {
-        let spans = self.router.is_spanning();
-        if std::mem::replace(&mut self.spans, spans) != spans {
-            let spanning = &self.core.0.groups.spanning;
-            match spans {
-                true => spanning.fetch_add(1, Ordering::Relaxed),
-                false => spanning.fetch_sub(1, Ordering::Relaxed),
+    fn update_waiter_count(&mut self) {
+        let is_waiting = self.router.is_multi_group_waiter();
+        if std::mem::replace(&mut self.is_multi_group_waiter, is_waiting) != is_waiting {
+            let waiters = &self.data_plane.0.sharding.multi_group_waiters;
+            match is_waiting {
+                true => waiters.fetch_add(1, Ordering::Relaxed),
+                false => waiters.fetch_sub(1, Ordering::Relaxed),
             };
         }
     }
 }
 
-impl Drop for Client {
+impl Drop for RouterTask {
     fn drop(&mut self) {
-        let groups = &self.core.0.groups;
-        groups.clients.fetch_sub(1, Ordering::Relaxed);
-        if self.spans {
-            groups.spanning.fetch_sub(1, Ordering::Relaxed);
+        let sharding = &self.data_plane.0.sharding;
+        sharding.routed_clients.fetch_sub(1, Ordering::Relaxed);
+        if self.is_multi_group_waiter {
+            sharding.multi_group_waiters.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
 /// Lets clients connect again that know only this group: whoever holds no job at once.
-pub(crate) async fn let_go_of_plain_clients(core: Core) {
-    let begin = crate::now();
+pub(crate) async fn close_unrouted_clients(data_plane: DataPlane) {
+    let start = crate::now();
     loop {
-        let late = crate::since(begin) >= RECONNECT;
-        let mut plain = core.0.with_origin(|origin| origin.of_kind(Kind::Client));
-        if plain.is_empty() {
+        let grace_ended = crate::since(start) >= RECONNECT_GRACE;
+        let mut unrouted = data_plane
+            .0
+            .with_sessions(|sessions| sessions.sessions_of_kind(SessionKind::Beanstalk));
+        if unrouted.is_empty() {
             return;
         }
-        if !late {
-            core.0.keep_free(&mut plain);
+        if !grace_ended {
+            data_plane.0.retain_without_jobs(&mut unrouted);
         }
         let now = crate::now();
-        core.0.with_origin(|origin| {
-            for id in plain {
-                match late {
-                    true => origin.close(id, Some(CloseReason::Drained)),
-                    false => origin.let_go(id, now),
+        data_plane.0.with_sessions(|sessions| {
+            for id in unrouted {
+                match grace_ended {
+                    true => sessions.close(id, Some(CloseReason::Drained)),
+                    false => sessions.close_gracefully(id, now),
                 }
             }
         });
-        if !matches!(core.0.with_origin(|origin| origin.phase()), Phase::Open(_)) {
+        if !matches!(
+            data_plane.0.with_sessions(|sessions| sessions.phase()),
+            Phase::Open(_)
+        ) {
             return;
         }
-        tokio::time::sleep(RECONNECT_LOOK).await;
+        tokio::time::sleep(RECONNECT_CHECK_INTERVAL).await;
     }
 }

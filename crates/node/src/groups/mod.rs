@@ -13,7 +13,7 @@ mod probe;
 mod rollout;
 mod router;
 #[cfg(test)]
-mod stories;
+mod tests;
 
 use std::sync::{
     Arc,
@@ -24,20 +24,22 @@ use tokio::sync::watch;
 use trellis_queue::{Machine, RoutingTable};
 use trellis_types::{GroupId, Priority};
 
+pub(crate) use admin::{GroupChange, overview, submit_change};
 pub use admin::{GroupsOverview, ListedGroup, ListedRule};
-pub(crate) use admin::{Order, overview, submit_change};
-pub(crate) use client::{Event, RECONNECT, Routing, connect, let_go_of_plain_clients};
-use link::client::Links;
+pub(crate) use client::{
+    RECONNECT_GRACE, RouterHandle, RouterInput, close_unrouted_clients, connect,
+};
+use link::client::LinkPool;
 pub use link::forward::{
-    ForwardError, ForwardedResponse, GrantedLeases, HttpHeader, PassedAnswer, PassedCaller,
-    PassedRequest, PeerApi, RemoteWorker, WorkerHears, WorkerSays,
+    ForwardError, ForwardedCaller, ForwardedChunk, ForwardedRequest, ForwardedResponse,
+    GrantedLeases, HttpHeader, PeerApi, RemoteWorker, WorkerDownstream, WorkerUpstream,
 };
 pub(crate) use link::{forward::Forwarding, grpc::LinkService, server::serve};
-pub(crate) use notify::{Notifier, notify};
+pub(crate) use notify::{Notifier, run_notifier};
 pub(crate) use probe::probe_other_groups;
-pub(crate) use rollout::keep_routing;
+pub(crate) use rollout::run_rollout;
 
-use crate::{Answer, Call, CloseReason};
+use crate::{CloseReason, SessionReply, SessionRequest};
 
 /// A group's response to a poll: its ready jobs and reservations, as they concern one client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,24 +48,24 @@ pub(crate) struct JobAvailability {
     /// the clocks of two groups are never compared.
     pub(crate) ready: Option<(Priority, u64)>,
     /// The client has a reservation in the group.
-    pub(crate) holds: bool,
+    pub(crate) has_reservations: bool,
     /// One of those reservations expires within a second.
-    pub(crate) soon: bool,
+    pub(crate) deadline_soon: bool,
     /// The version of the group's routing table.
     pub(crate) version: u64,
 }
 
 /// A message from a router to a leg.
 #[derive(Debug)]
-pub(crate) enum LegRequest {
+pub(crate) enum GroupRequest {
     /// Commands, in order.
-    Calls(Vec<Call>),
+    Requests(Vec<SessionRequest>),
     /// Requests the group's [`JobAvailability`]. If `waits` is set, the response is delayed until there is
     /// something to report.
     Poll {
         number: u64,
         tubes: Vec<trellis_types::TubeName>,
-        waits: bool,
+        long_poll: bool,
     },
     /// Cancels the latest poll.
     CancelPoll,
@@ -75,68 +77,68 @@ pub(crate) enum LegRequest {
 
 /// A message from a leg to its router.
 #[derive(Debug)]
-pub(crate) enum LegEvent {
+pub(crate) enum GroupEvent {
     /// Answers in the order of the calls, and the version of the group's routing table.
-    Answers(Vec<Answer>, u64),
+    Replies(Vec<SessionReply>, u64),
     /// The result of the poll with this number, or `None` if no quorum confirmed it.
-    Polled(u64, Option<JobAvailability>),
+    PollResult(u64, Option<JobAvailability>),
     /// The leg has ended. No further event follows.
-    Ended(LegEnd),
+    Ended(GroupSessionEnd),
 }
 
 /// How a leg ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LegEnd {
+pub(crate) enum GroupSessionEnd {
     /// The group closed the session.
     Closed(CloseReason),
     /// The connection was lost, and the outcome of unanswered calls is unknown.
     Lost,
     /// No session was opened, so no call was executed.
-    Unreached,
+    Unreachable,
 }
 
 /// A node's sharding state.
-pub(crate) struct Groups {
+pub(crate) struct ShardingState {
     /// This node's group and the routing table, or `None` while there is only one group.
     table: watch::Sender<Option<(GroupId, Arc<RoutingTable>)>>,
     pub(crate) notifier: Notifier,
-    links: Links,
+    links: LinkPool,
     /// The number of clients that have a router.
-    clients: AtomicU64,
+    routed_clients: AtomicU64,
     /// The number of those that are waiting for a job in several groups.
-    pub(crate) spanning: AtomicU64,
+    pub(crate) multi_group_waiters: AtomicU64,
 }
 
-impl Default for Groups {
+impl Default for ShardingState {
     fn default() -> Self {
         Self {
             table: watch::Sender::new(None),
             notifier: Notifier::default(),
-            links: Links::default(),
-            clients: AtomicU64::new(0),
-            spanning: AtomicU64::new(0),
+            links: LinkPool::default(),
+            routed_clients: AtomicU64::new(0),
+            multi_group_waiters: AtomicU64::new(0),
         }
     }
 }
 
-impl Groups {
+impl ShardingState {
     /// Updates the routing table after every log entry. Returns true the first time that there is one.
-    pub(crate) fn learn(&self, machine: &Machine) -> bool {
+    pub(crate) fn update_table(&self, machine: &Machine) -> bool {
         let Some(table) = machine.routing() else {
             return false;
         };
         let group = machine.group();
-        let mut first = false;
-        self.table.send_if_modified(|known| {
-            let version = known.as_ref().map(|(_, table)| table.version);
-            let news = version != Some(table.version);
-            if news {
-                first = known.is_none();
-                *known = Some((group, Arc::new(table.clone())));
+        let mut is_first = false;
+        self.table.send_if_modified(|current| {
+            let version = current.as_ref().map(|(_, table)| table.version);
+            let changed = version != Some(table.version);
+            if changed {
+                is_first = current.is_none();
+                *current = Some((group, Arc::new(table.clone())));
             }
-            news
+            changed
         });
-        first
+        is_first
     }
 
     pub(crate) fn table(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
@@ -153,11 +155,11 @@ impl Groups {
     }
 
     /// Counts the clients that have a router. They can outlive their local sessions.
-    pub(crate) fn clients(&self) -> u64 {
-        self.clients.load(Ordering::Relaxed)
+    pub(crate) fn routed_clients(&self) -> u64 {
+        self.routed_clients.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn spanning(&self) -> u64 {
-        self.spanning.load(Ordering::Relaxed)
+    pub(crate) fn multi_group_waiters(&self) -> u64 {
+        self.multi_group_waiters.load(Ordering::Relaxed)
     }
 }

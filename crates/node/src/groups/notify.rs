@@ -13,141 +13,153 @@ use tokio::sync::{Notify, oneshot};
 use trellis_queue::Machine;
 use trellis_types::{JobId, SessionId, Timestamp, TubeName};
 
-use crate::core::{Inner, Running};
+use crate::data_plane::{NodeContext, RunningParts};
 
 /// So long a job is left to who was notified of it.
-const LEFT_TO_ONE: Duration = Duration::from_millis(20);
+const RENOTIFY_DELAY: Duration = Duration::from_millis(20);
 
 /// How exactly somebody is warned that a hold ends.
-const LOOK: Duration = Duration::from_millis(50);
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(crate) struct Notifier {
-    waiting: Mutex<Waiting>,
-    bell: Notify,
+    subscribers: Mutex<Subscribers>,
+    wakeup: Notify,
 }
 
 #[derive(Default)]
-struct Waiting {
-    last: u64,
+struct Subscribers {
+    last_number: u64,
     /// In the order in which they came.
-    all: BTreeMap<u64, Waiter>,
+    by_number: BTreeMap<u64, Subscriber>,
 }
 
-struct Waiter {
+struct Subscriber {
     session: SessionId,
     tubes: Vec<TubeName>,
-    tell: oneshot::Sender<()>,
+    sender: oneshot::Sender<()>,
 }
 
 /// Takes a waiter away who does not wait any more.
-struct Place<'a>(&'a Notifier, u64);
+struct SubscriptionGuard<'a>(&'a Notifier, u64);
 
-impl Drop for Place<'_> {
+impl Drop for SubscriptionGuard<'_> {
     fn drop(&mut self) {
-        self.0.waiting.lock().all.remove(&self.1);
+        self.0.subscribers.lock().by_number.remove(&self.1);
     }
 }
 
 impl Notifier {
     /// Returns when these tubes may have a job for a session, or a hold of it ends soon.
     pub(super) async fn wait(&self, session: SessionId, tubes: Vec<TubeName>) {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let number = {
-            let mut waiting = self.waiting.lock();
-            waiting.last += 1;
-            let number = waiting.last;
-            let waiter = Waiter {
+            let mut subscribers = self.subscribers.lock();
+            subscribers.last_number += 1;
+            let number = subscribers.last_number;
+            let subscriber = Subscriber {
                 session,
                 tubes,
-                tell,
+                sender,
             };
-            waiting.all.insert(number, waiter);
+            subscribers.by_number.insert(number, subscriber);
             number
         };
-        let _place = Place(self, number);
-        self.bell.notify_one();
+        let _guard = SubscriptionGuard(self, number);
+        self.wakeup.notify_one();
         // An error is an end as well: whoever waits looks then.
-        let _ = told.await;
+        let _ = receiver.await;
     }
 
     /// How many wait for this tube.
-    pub(crate) fn waiting_for(&self, tube: &TubeName) -> u64 {
-        let waiting = self.waiting.lock();
-        let here = waiting
-            .all
+    pub(crate) fn subscriber_count(&self, tube: &TubeName) -> u64 {
+        let subscribers = self.subscribers.lock();
+        let matching = subscribers
+            .by_number
             .values()
-            .filter(|waiter| waiter.tubes.contains(tube));
-        here.count() as u64
+            .filter(|subscriber| subscriber.tubes.contains(tube));
+        matching.count() as u64
     }
 
     fn is_idle(&self) -> bool {
-        self.waiting.lock().all.is_empty()
+        self.subscribers.lock().by_number.is_empty()
     }
 
     /// Notifies whoever there is something for. `left` are jobs that somebody was notified of.
-    fn round(
+    fn notify_subscribers(
         &self,
         machine: &Machine,
-        at: Timestamp,
-        left: &mut HashMap<JobId, Instant>,
+        cluster_time: Timestamp,
+        notified_jobs: &mut HashMap<JobId, Instant>,
         now: Instant,
     ) {
-        left.retain(|_, until| *until > now);
-        let mut waiting = self.waiting.lock();
-        let tubes = waiting.all.values().flat_map(|waiter| &waiter.tubes);
+        notified_jobs.retain(|_, until| *until > now);
+        let mut subscribers = self.subscribers.lock();
+        let tubes = subscribers
+            .by_number
+            .values()
+            .flat_map(|subscriber| &subscriber.tubes);
         let with_jobs: HashSet<TubeName> = tubes
             .collect::<HashSet<_>>()
             .into_iter()
-            .filter(|tube| machine.offered(tube).next().is_some())
+            .filter(|tube| machine.deliverable_jobs(tube).next().is_some())
             .cloned()
             .collect();
-        let mut told = Vec::new();
-        for (number, waiter) in &waiting.all {
-            let has_job = waiter.tubes.iter().any(|tube| {
-                let job = with_jobs
-                    .contains(tube)
-                    .then(|| machine.offered(tube).find(|job| !left.contains_key(job)));
+        let mut to_notify = Vec::new();
+        for (number, subscriber) in &subscribers.by_number {
+            let has_job = subscriber.tubes.iter().any(|tube| {
+                let job = with_jobs.contains(tube).then(|| {
+                    machine
+                        .deliverable_jobs(tube)
+                        .find(|job| !notified_jobs.contains_key(job))
+                });
                 let job = job.flatten();
-                job.is_some_and(|job| left.insert(job, now + LEFT_TO_ONE).is_none())
+                job.is_some_and(|job| notified_jobs.insert(job, now + RENOTIFY_DELAY).is_none())
             });
-            let warned = machine.warned_at(waiter.session);
-            if has_job || warned.is_some_and(|warned| warned <= at) {
-                told.push(*number);
+            let deadline_soon_at = machine.deadline_soon_at(subscriber.session);
+            if has_job
+                || deadline_soon_at.is_some_and(|deadline_soon_at| deadline_soon_at <= cluster_time)
+            {
+                to_notify.push(*number);
             }
         }
-        for number in told {
-            if let Some(waiter) = waiting.all.remove(&number) {
+        for number in to_notify {
+            if let Some(subscriber) = subscribers.by_number.remove(&number) {
                 // Gone this moment, perhaps: then the job is left to the next one soon.
-                let _ = waiter.tell.send(());
+                let _ = subscriber.sender.send(());
             }
         }
     }
 }
 
 /// Notifies, for as long as the process lives. Rests while nobody waits.
-pub(crate) async fn notify(core: Arc<Inner>, running: Running) {
+pub(crate) async fn run_notifier(context: Arc<NodeContext>, running: RunningParts) {
     let mut applied = running.consensus.applied();
-    let mut left = HashMap::new();
+    let mut notified_jobs = HashMap::new();
     loop {
-        if core.groups.notifier.is_idle() {
-            core.groups.notifier.bell.notified().await;
+        if context.sharding.notifier.is_idle() {
+            context.sharding.notifier.wakeup.notified().await;
         }
         applied.borrow_and_update();
         let now = crate::now();
-        let at = core.clocks.at(now).unwrap_or_default();
+        let cluster_time = context.clock.estimate_at(now).unwrap_or_default();
         running.consensus.with_machine(|machine| {
-            let at = at.max(machine.now());
-            core.groups.notifier.round(machine, at, &mut left, now);
+            let cluster_time = cluster_time.max(machine.now());
+            context.sharding.notifier.notify_subscribers(
+                machine,
+                cluster_time,
+                &mut notified_jobs,
+                now,
+            );
         });
-        let again = match left.is_empty() {
-            true => LOOK,
-            false => LEFT_TO_ONE,
+        let delay = match notified_jobs.is_empty() {
+            true => DEADLINE_CHECK_INTERVAL,
+            false => RENOTIFY_DELAY,
         };
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
-            () = core.groups.notifier.bell.notified() => {}
-            () = tokio::time::sleep(again) => {}
+            () = context.sharding.notifier.wakeup.notified() => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }

@@ -8,42 +8,42 @@ use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tracing::{info, warn};
-use trellis_queue::{GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingTable, Rule};
+use trellis_queue::{GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable};
 use trellis_rpc::pb::{self, adopt_reply};
 use trellis_types::{GroupId, TubeName};
 
 use super::admin::{
-    addresses, client, cluster_words, commit_table, decode_table, own_entry, permanent, retryable,
-    with_machine,
+    commit_table, decode_table, link_client, local_group_entry, member_addresses, permanent,
+    retryable, split_cluster_id, with_machine,
 };
-use crate::membership::{HOPS_MAX, Refused, SharedState, changes};
+use crate::membership::{AdminError, ClusterContext, HOPS_MAX, admin};
 
 /// How long a group may take to answer; clients who put into a tube that is being placed wait for it.
-const ADOPT_MAX: Duration = Duration::from_secs(3);
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a new cluster may take to begin; less than [`ADOPT_MAX`].
-const BEGIN_MAX: Duration = Duration::from_secs(2);
+const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often group 0 looks whether others have the table.
-const LOOK: Duration = Duration::from_secs(1);
+const ROLLOUT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often it asks those that have it: their addresses may have changed.
-const ASK_AGAIN: Duration = Duration::from_secs(15);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Hands a table to the cluster behind an address, or only looks what it is.
 pub(super) async fn adopt(
-    state: &SharedState,
+    context: &ClusterContext,
     address: &str,
     number: GroupId,
     table: Option<&RoutingTable>,
-) -> Result<pb::AdoptReply, Refused> {
+) -> Result<pb::AdoptReply, AdminError> {
     let request = pb::AdoptRequest {
-        number: number.0.into(),
+        group: number.0.into(),
         table: table.map(Into::into),
-        hops: HOPS_MAX,
+        hops_left: HOPS_MAX,
     };
-    let asked = async { client(state, address)?.adopt(request).await };
-    let reply = match timeout(ADOPT_MAX, asked).await {
+    let response = async { link_client(context, address)?.adopt(request).await };
+    let reply = match timeout(ADOPT_TIMEOUT, response).await {
         Ok(Ok(reply)) => reply.into_inner(),
         Ok(Err(status)) => {
             return Err(retryable(format!(
@@ -53,109 +53,118 @@ pub(super) async fn adopt(
         }
         Err(_) => return Err(retryable(format!("{address} does not respond"))),
     };
-    match reply.refused {
-        Some(why) => Err(Refused {
-            why,
-            again: reply.again,
+    match reply.error {
+        Some(reason) => Err(AdminError {
+            reason,
+            retryable: reply.retryable,
         }),
         None => Ok(reply),
     }
 }
 
 /// The same with whichever node of a group answers first.
-pub(super) async fn ask(
-    state: &SharedState,
+pub(super) async fn adopt_in_group(
+    context: &ClusterContext,
     group: &GroupEntry,
     table: Option<&RoutingTable>,
-) -> Result<pb::AdoptReply, Refused> {
+) -> Result<pb::AdoptReply, AdminError> {
     let addresses = group.addresses.iter();
-    let mut asked: FuturesUnordered<_> = addresses
-        .map(|address| adopt(state, address, group.number, table))
+    let mut responses: FuturesUnordered<_> = addresses
+        .map(|address| adopt(context, address, group.number, table))
         .collect();
-    let mut last = retryable("no address found");
-    while let Some(reply) = asked.next().await {
+    let mut last_error = retryable("no address found");
+    while let Some(reply) = responses.next().await {
         match reply {
-            Err(refused) if refused.again => last = refused,
+            Err(error) if error.retryable => last_error = error,
             // The group itself has spoken.
-            Err(refused) => {
-                return Err(permanent(format!("group {}: {refused}", group.number)));
+            Err(error) => {
+                return Err(permanent(format!("group {}: {error}", group.number)));
             }
             reply => return reply,
         }
     }
     Err(retryable(format!(
-        "group {} does not respond: {last}",
+        "group {} does not respond: {last_error}",
         group.number
     )))
 }
 
 /// Takes a table in that group 0 hands out, and says how this group is.
-pub(super) async fn adopted(
-    state: &Arc<SharedState>,
+pub(super) async fn serve_adopt(
+    context: &Arc<ClusterContext>,
     request: pb::AdoptRequest,
 ) -> Result<pb::AdoptReply, Status> {
-    if state.leads().is_none() {
-        let Some((_, address)) = changes::leader_address(state, request.hops) else {
+    if context.leader_term().is_none() {
+        let Some((_, address)) = admin::forward_target(context, request.hops_left) else {
             return Err(Status::unavailable("this group currently has no leader"));
         };
-        let hops = request.hops.saturating_sub(1);
-        let request = pb::AdoptRequest { hops, ..request };
-        let reply = client(state, &address)?.adopt(request).await?;
+        let hops_left = request.hops_left.saturating_sub(1);
+        let request = pb::AdoptRequest {
+            hops_left,
+            ..request
+        };
+        let reply = link_client(context, &address)?.adopt(request).await?;
         return Ok(reply.into_inner());
     }
     if let Some(table) = request.table {
-        let number = u16::try_from(request.number)
+        let number = u16::try_from(request.group)
             .map(GroupId)
             .map_err(|_| Status::invalid_argument("invalid group number"))?;
-        if let Err(refused) = take(state, number, decode_table(table)?).await {
+        if let Err(error) = install_table(context, number, decode_table(table)?).await {
             return Ok(pb::AdoptReply {
-                refused: Some(refused.why),
-                again: refused.again,
+                error: Some(error.reason),
+                retryable: error.retryable,
                 ..pb::AdoptReply::default()
             });
         }
     }
-    let cluster = state.cluster();
+    let cluster = context.cluster();
     let cluster =
         cluster.ok_or_else(|| Status::unavailable("this node is still forming its cluster"))?;
-    let [cluster_high, cluster_low] = cluster_words(cluster);
-    let reply = with_machine(state, |machine| pb::AdoptReply {
-        refused: None,
-        again: false,
+    let [cluster_high, cluster_low] = split_cluster_id(cluster);
+    let reply = with_machine(context, |machine| pb::AdoptReply {
+        error: None,
+        retryable: false,
         cluster_high,
         cluster_low,
-        number: machine.group().0.into(),
-        version: machine.routing_version(),
-        addresses: addresses(state),
-        jobs: jobs(machine),
-        fresh: machine.is_fresh(),
-        misplaced: machine.misplaced().map(|tube| adopt_reply::Misplaced {
-            tube: tube.name.as_str().to_owned().into_bytes().into(),
-            jobs: tube.jobs,
-            is_queue: tube.is_queue,
-        }),
+        group: machine.group().0.into(),
+        routing_version: machine.routing_version(),
+        addresses: member_addresses(context),
+        jobs: job_count(machine),
+        is_fresh: machine.is_fresh(),
+        misplaced: machine
+            .first_misplaced_tube()
+            .map(|tube| adopt_reply::MisplacedTube {
+                tube: tube.name.as_str().to_owned().into_bytes().into(),
+                jobs: tube.jobs,
+                is_queue: tube.is_queue,
+            }),
     });
     reply.ok_or_else(|| Status::unavailable("this node is still starting"))
 }
 
-fn jobs(machine: &Machine) -> u64 {
+fn job_count(machine: &Machine) -> u64 {
     let server = machine.server();
     server.ready + server.reserved + server.delayed + server.buried
 }
 
 /// A cluster that has just been formed gets its feature level in a moment.
-pub(super) async fn has_begun(state: &SharedState) -> Result<(), Refused> {
-    let mut level = state.observed.level();
-    let begun = timeout(BEGIN_MAX, level.wait_for(|level| *level > 0)).await;
-    match begun {
+pub(super) async fn wait_for_feature_level(context: &ClusterContext) -> Result<(), AdminError> {
+    let mut level = context.applied_info.watch_level();
+    let result = timeout(FEATURE_LEVEL_TIMEOUT, level.wait_for(|level| *level > 0)).await;
+    match result {
         Ok(Ok(_)) => Ok(()),
         _ => Err(retryable("that cluster is still being formed")),
     }
 }
 
-async fn take(state: &SharedState, number: GroupId, table: RoutingTable) -> Result<(), Refused> {
-    has_begun(state).await?;
-    let known = with_machine(state, |machine| {
+async fn install_table(
+    context: &ClusterContext,
+    number: GroupId,
+    table: RoutingTable,
+) -> Result<(), AdminError> {
+    wait_for_feature_level(context).await?;
+    let local = with_machine(context, |machine| {
         let is_new = machine.group() != number;
         (
             is_new,
@@ -164,7 +173,7 @@ async fn take(state: &SharedState, number: GroupId, table: RoutingTable) -> Resu
             machine.feature_level(),
         )
     });
-    let Some((is_new, is_fresh, version, level)) = known else {
+    let Some((is_new, is_fresh, version, level)) = local else {
         return Err(retryable("this node is still starting"));
     };
     if level < 2 {
@@ -180,72 +189,83 @@ async fn take(state: &SharedState, number: GroupId, table: RoutingTable) -> Resu
     if version >= table.version {
         return Ok(());
     }
-    let joins = is_new.then_some(LeaderCommand::JoinGroups(number));
-    let commands = joins.into_iter();
+    let join = is_new.then_some(LeaderCommand::JoinGroups(number));
+    let commands = join.into_iter();
     let commands = commands.chain([LeaderCommand::SetRouting(Box::new(table))]);
-    changes::propose(state, commands.collect())
+    admin::propose(context, commands.collect())
         .await
         .map_err(retryable)
 }
 
 /// Brings rules into force that not all groups know of, or takes them back. Only one at a time.
-pub(super) async fn settle(state: &SharedState) -> Result<(), Refused> {
-    let known = with_machine(state, |machine| {
-        (machine.routing().cloned(), machine.misplaced())
+pub(super) async fn finish_placement(context: &ClusterContext) -> Result<(), AdminError> {
+    let local = with_machine(context, |machine| {
+        (machine.routing().cloned(), machine.first_misplaced_tube())
     });
-    let Some((Some(table), own)) = known else {
+    let Some((Some(table), local_misplaced)) = local else {
         return Ok(());
     };
     if table.rules().all(|rule| rule.from.is_none()) {
         return Ok(());
     }
-    let others = others(&table);
-    let replies = join_all(others.iter().map(|group| ask(state, group, Some(&table)))).await;
-    let mut refusal = own.map(|tube| stays(&tube, GroupId(0)));
-    for (group, reply) in others.iter().zip(replies) {
-        let here = match reply {
-            Ok(reply) if reply.version < table.version => Some(retryable(format!(
+    let groups = other_groups(&table);
+    let replies = join_all(
+        groups
+            .iter()
+            .map(|group| adopt_in_group(context, group, Some(&table))),
+    )
+    .await;
+    let mut first_error = local_misplaced.map(|tube| misplaced_tube_error(&tube, GroupId(0)));
+    for (group, reply) in groups.iter().zip(replies) {
+        let group_error = match reply {
+            Ok(reply) if reply.routing_version < table.version => Some(retryable(format!(
                 "group {} has not accepted the routing table yet",
                 group.number
             ))),
-            Ok(reply) => reply.misplaced.map(|left| {
+            Ok(reply) => reply.misplaced.map(|misplaced| {
                 let tube = MisplacedTube {
-                    name: TubeName::parse(&left.tube).unwrap_or_else(|_| TubeName::default_tube()),
-                    jobs: left.jobs,
-                    is_queue: left.is_queue,
+                    name: TubeName::parse(&misplaced.tube)
+                        .unwrap_or_else(|_| TubeName::default_tube()),
+                    jobs: misplaced.jobs,
+                    is_queue: misplaced.is_queue,
                 };
-                stays(&tube, group.number)
+                misplaced_tube_error(&tube, group.number)
             }),
-            Err(refused) => Some(refused),
+            Err(error) => Some(error),
         };
-        refusal = refusal.or(here);
+        first_error = first_error.or(group_error);
     }
     let rules = table.rules().cloned();
-    let rules: Vec<Rule> = match refusal.is_none() {
-        true => rules.filter_map(in_force).collect(),
-        false => rules.filter_map(as_before).collect(),
+    let rules: Vec<RoutingRule> = match first_error.is_none() {
+        true => rules.filter_map(commit_rule).collect(),
+        false => rules.filter_map(roll_back_rule).collect(),
     };
-    let table = commit_table(state, &table, table.groups.clone(), rules).await?;
+    let table = commit_table(context, &table, table.groups.clone(), rules).await?;
     // So that whoever has asked finds it in force everywhere; who does not answer now hears of it later.
-    join_all(others.iter().map(|group| ask(state, group, Some(&table)))).await;
-    match refusal {
+    join_all(
+        groups
+            .iter()
+            .map(|group| adopt_in_group(context, group, Some(&table))),
+    )
+    .await;
+    match first_error {
         None => Ok(()),
-        Some(refused) => Err(refused),
+        Some(error) => Err(error),
     }
 }
 
 /// A rule that every group knows of, unless it was to be taken back.
-fn in_force(rule: Rule) -> Option<Rule> {
-    let rule = Rule { from: None, ..rule };
+fn commit_rule(rule: RoutingRule) -> Option<RoutingRule> {
+    let rule = RoutingRule { from: None, ..rule };
     (!rule.to.is_empty()).then_some(rule)
 }
 
 /// A rule as it was before somebody wanted to change it, if there was one.
-fn as_before(rule: Rule) -> Option<Rule> {
+fn roll_back_rule(rule: RoutingRule) -> Option<RoutingRule> {
     match rule.from {
         None => Some(rule),
         Some(from) if from.is_empty() => None,
-        Some(from) => Some(Rule {
+        Some(from) => Some(RoutingRule {
             to: from,
             from: None,
             ..rule
@@ -253,7 +273,7 @@ fn as_before(rule: Rule) -> Option<Rule> {
     }
 }
 
-fn stays(tube: &MisplacedTube, group: GroupId) -> Refused {
+fn misplaced_tube_error(tube: &MisplacedTube, group: GroupId) -> AdminError {
     let MisplacedTube {
         name,
         jobs,
@@ -272,67 +292,74 @@ fn stays(tube: &MisplacedTube, group: GroupId) -> Refused {
     })
 }
 
-fn others(table: &RoutingTable) -> Vec<GroupEntry> {
+fn other_groups(table: &RoutingTable) -> Vec<GroupEntry> {
     let groups = table.groups.iter();
-    let others = groups.filter(|group| group.number != GroupId(0) && !group.addresses.is_empty());
-    others.cloned().collect()
+    let in_service =
+        groups.filter(|group| group.number != GroupId(0) && !group.addresses.is_empty());
+    in_service.cloned().collect()
 }
 
 /// Sees to it that all groups have the newest table, and the table their addresses. Does nothing where there
 /// is one group, and on any but the leader of group 0.
-pub(crate) async fn keep_routing(state: Arc<SharedState>) {
-    let mut known: HashMap<GroupId, (u64, Instant)> = HashMap::new();
+pub(crate) async fn run_rollout(context: Arc<ClusterContext>) {
+    let mut last_replies: HashMap<GroupId, (u64, Instant)> = HashMap::new();
     loop {
-        sleep(LOOK).await;
-        if state.leads().is_none() {
-            known.clear();
+        sleep(ROLLOUT_INTERVAL).await;
+        if context.leader_term().is_none() {
+            last_replies.clear();
             continue;
         }
-        if own_table(&state).is_none() {
+        if group_0_table(&context).is_none() {
             continue;
         }
-        let Ok(_one) = state.changing.try_lock() else {
+        let Ok(_guard) = context.change_lock.try_lock() else {
             continue;
         };
-        if let Err(refused) = settle(&state).await {
-            info!(%refused, "placement rule rolled back");
+        if let Err(error) = finish_placement(&context).await {
+            info!(refused = %error, "placement rule rolled back");
         }
-        let Some(table) = own_table(&state) else {
+        let Some(table) = group_0_table(&context) else {
             continue;
         };
-        if let Err(refused) = look_after(&state, &table, &mut known).await {
-            warn!(%refused, "cannot update the routing table");
+        if let Err(error) = sync_groups(&context, &table, &mut last_replies).await {
+            warn!(refused = %error, "cannot update the routing table");
         }
     }
 }
 
 /// What this node hands out if it leads group 0.
-fn own_table(state: &SharedState) -> Option<RoutingTable> {
-    let table = with_machine(state, |machine| match machine.group() {
+fn group_0_table(context: &ClusterContext) -> Option<RoutingTable> {
+    let table = with_machine(context, |machine| match machine.group() {
         GroupId(0) => machine.routing().cloned(),
         _ => None,
     });
     table.flatten()
 }
 
-async fn look_after(
-    state: &SharedState,
+async fn sync_groups(
+    context: &ClusterContext,
     table: &RoutingTable,
-    known: &mut HashMap<GroupId, (u64, Instant)>,
-) -> Result<(), Refused> {
+    last_replies: &mut HashMap<GroupId, (u64, Instant)>,
+) -> Result<(), AdminError> {
     let is_due = |group: &GroupEntry| {
-        known
+        last_replies
             .get(&group.number)
-            .is_none_or(|(version, asked)| *version < table.version || asked.elapsed() >= ASK_AGAIN)
+            .is_none_or(|(version, replied_at)| {
+                *version < table.version || replied_at.elapsed() >= REFRESH_INTERVAL
+            })
     };
-    let due: Vec<_> = others(table).into_iter().filter(is_due).collect();
-    let replies = join_all(due.iter().map(|group| ask(state, group, Some(table)))).await;
+    let due: Vec<_> = other_groups(table).into_iter().filter(is_due).collect();
+    let replies = join_all(
+        due.iter()
+            .map(|group| adopt_in_group(context, group, Some(table))),
+    )
+    .await;
     let mut groups = table.groups.clone();
     let mut newest = table.version;
     for (group, reply) in due.iter().zip(replies) {
         let Ok(reply) = reply else { continue };
-        known.insert(group.number, (reply.version, Instant::now()));
-        newest = newest.max(reply.version);
+        last_replies.insert(group.number, (reply.routing_version, Instant::now()));
+        newest = newest.max(reply.routing_version);
         let entry = groups.iter_mut().find(|entry| entry.number == group.number);
         if let Some(entry) = entry
             && !reply.addresses.is_empty()
@@ -340,14 +367,14 @@ async fn look_after(
             entry.addresses = reply.addresses;
         }
     }
-    if let Some(own) = groups.iter_mut().find(|entry| entry.number == GroupId(0)) {
-        *own = own_entry(state, GroupId(0))?;
+    if let Some(group_0) = groups.iter_mut().find(|entry| entry.number == GroupId(0)) {
+        *group_0 = local_group_entry(context, GroupId(0))?;
     }
     // Others are ahead of a group 0 that was restored from a backup: its word counts all the same.
     if groups != table.groups || newest > table.version {
         let rules = table.rules().cloned().collect();
         let newest = RoutingTable::new(newest, Vec::new(), []);
-        commit_table(state, &newest, groups, rules).await?;
+        commit_table(context, &newest, groups, rules).await?;
     }
     Ok(())
 }

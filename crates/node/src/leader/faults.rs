@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use trellis_types::{OriginId, Timestamp};
+use trellis_types::{IncarnationId, Timestamp};
 
-use crate::incidents::{Faults, IncidentReport, SeenIncidents};
+use crate::incidents::{Faults, IncidentCursor, IncidentReport};
 
 /// A commit that takes longer than this many milliseconds is a fault.
 const COMMIT_STALL_MS: u64 = 750;
@@ -18,20 +18,20 @@ pub(super) struct FaultDetector {
     /// The faults that have not been proposed yet.
     pending: Faults,
     /// The open origins that are not suspended.
-    nodes: BTreeMap<OriginId, Progress>,
+    nodes: BTreeMap<IncarnationId, NodeProgress>,
     /// The times of proposals whose outcome is not known yet, oldest first.
     proposals: VecDeque<Timestamp>,
     /// When the latest complete probe of other groups began.
-    probed: Timestamp,
+    last_probe: Timestamp,
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+struct NodeProgress {
     /// When the newest answered ping was sent.
-    heard: Timestamp,
+    last_answered_ping: Timestamp,
     /// The commit index that the node has to apply next, and since when.
     target: (u64, Timestamp),
-    incidents: SeenIncidents,
+    incidents: IncidentCursor,
 }
 
 impl FaultDetector {
@@ -44,66 +44,67 @@ impl FaultDetector {
             },
             nodes: BTreeMap::new(),
             proposals: VecDeque::new(),
-            probed: Timestamp(0),
+            last_probe: Timestamp(0),
         }
     }
 
-    pub(super) fn report(&mut self) {
+    pub(super) fn report_cluster_fault(&mut self) {
         self.pending.cluster = true;
     }
 
     /// The faults to propose.
-    pub(super) fn take(&mut self) -> Faults {
+    pub(super) fn take_pending(&mut self) -> Faults {
         std::mem::take(&mut self.pending)
     }
 
-    pub(super) fn proposed(&mut self, at: Timestamp) {
+    pub(super) fn on_proposed(&mut self, at: Timestamp) {
         self.proposals.push_back(at);
     }
 
     /// The oldest proposal was applied, or has failed.
-    pub(super) fn settled(&mut self, succeeded: bool, now: Timestamp) {
+    pub(super) fn on_proposal_completed(&mut self, succeeded: bool, now: Timestamp) {
         let took = self.proposals.pop_front().map_or(0, |at| now.ms_since(at));
         self.pending.cluster |= !succeeded || took > COMMIT_STALL_MS;
     }
 
     /// A node answered the ping that was sent at this commit index and time.
-    pub(super) fn answered(
+    pub(super) fn on_pong(
         &mut self,
-        origin: OriginId,
+        incarnation: IncarnationId,
         ping: (u64, Timestamp),
         applied: u64,
         incidents: IncidentReport,
     ) {
-        let Some(node) = self.nodes.get_mut(&origin) else {
+        let Some(node) = self.nodes.get_mut(&incarnation) else {
             return;
         };
-        node.heard = node.heard.max(ping.1);
+        node.last_answered_ping = node.last_answered_ping.max(ping.1);
         if applied >= node.target.0 {
             node.target = ping;
         }
         node.incidents.update(incidents, &mut self.pending);
     }
 
-    pub(super) fn probed(&mut self, at: Timestamp, faults: Faults) {
-        self.probed = at;
+    pub(super) fn on_probed(&mut self, at: Timestamp, faults: Faults) {
+        self.last_probe = at;
         self.pending.add(faults);
     }
 
     /// Watches exactly these origins from now on, and looks for stalls.
-    pub(super) fn watch(&mut self, active: &[OriginId], now: Timestamp) {
-        self.nodes.retain(|origin, _| active.contains(origin));
-        for origin in active {
-            self.nodes.entry(*origin).or_insert(Progress {
+    pub(super) fn track(&mut self, active: &[IncarnationId], now: Timestamp) {
+        self.nodes
+            .retain(|incarnation, _| active.contains(incarnation));
+        for incarnation in active {
+            self.nodes.entry(*incarnation).or_insert(NodeProgress {
                 target: (0, now),
-                ..Progress::default()
+                ..NodeProgress::default()
             });
         }
-        self.check(now);
+        self.check_stalls(now);
     }
 
     /// Looks for stalls.
-    fn check(&mut self, now: Timestamp) {
+    fn check_stalls(&mut self, now: Timestamp) {
         self.pending.cluster |= self
             .proposals
             .front()
@@ -116,10 +117,10 @@ impl FaultDetector {
 
     /// The time up to which no fault can have gone unnoticed.
     pub(super) fn observed_through(&self, now: Timestamp, has_other_groups: bool) -> Timestamp {
-        let heard = self.nodes.values().map(|node| node.heard);
+        let heard = self.nodes.values().map(|node| node.last_answered_ping);
         heard
             .chain(self.proposals.front().copied())
-            .chain(has_other_groups.then_some(self.probed))
+            .chain(has_other_groups.then_some(self.last_probe))
             .fold(now, Timestamp::min)
     }
 }
@@ -136,12 +137,12 @@ mod tests {
     }
 
     /// One node that was up to date at 100 ms.
-    fn healthy() -> (FaultDetector, OriginId) {
-        let (mut detector, node) = (FaultDetector::new(), OriginId::default());
-        assert!(detector.take().cluster, "a new leader");
-        detector.watch(&[node], Timestamp(0));
-        detector.answered(node, (5, Timestamp(100)), 5, incidents(0));
-        assert!(!detector.take().cluster);
+    fn healthy() -> (FaultDetector, IncarnationId) {
+        let (mut detector, node) = (FaultDetector::new(), IncarnationId::default());
+        assert!(detector.take_pending().cluster, "a new leader");
+        detector.track(&[node], Timestamp(0));
+        detector.on_pong(node, (5, Timestamp(100)), 5, incidents(0));
+        assert!(!detector.take_pending().cluster);
         (detector, node)
     }
 
@@ -149,40 +150,40 @@ mod tests {
     fn health_is_confirmed_only_as_far_as_everything_has_responded() {
         let (mut detector, _) = healthy();
         let now = Timestamp(300);
-        detector.probed(Timestamp(50), Faults::default());
+        detector.on_probed(Timestamp(50), Faults::default());
         assert_eq!(detector.observed_through(now, false), Timestamp(100));
         assert_eq!(detector.observed_through(now, true), Timestamp(50));
-        detector.proposed(Timestamp(70));
+        detector.on_proposed(Timestamp(70));
         assert_eq!(detector.observed_through(now, false), Timestamp(70));
-        detector.settled(true, now);
-        detector.watch(&[], now);
+        detector.on_proposal_completed(true, now);
+        detector.track(&[], now);
         assert_eq!(detector.observed_through(now, false), now);
-        assert!(!detector.take().cluster);
+        assert!(!detector.take_pending().cluster);
     }
 
     #[test]
     fn each_kind_of_fault_is_detected() {
-        let faults: [fn(&mut FaultDetector, OriginId); 6] = [
-            |it, _| it.check(Timestamp(1_101)),
+        let faults: [fn(&mut FaultDetector, IncarnationId); 6] = [
+            |it, _| it.check_stalls(Timestamp(1_101)),
             |it, node| {
-                it.answered(node, (9, Timestamp(1_100)), 4, incidents(0));
-                it.check(Timestamp(1_101));
+                it.on_pong(node, (9, Timestamp(1_100)), 4, incidents(0));
+                it.check_stalls(Timestamp(1_101));
             },
-            |it, node| it.answered(node, (5, Timestamp(200)), 5, incidents(1)),
-            |it, _| it.probed(Timestamp(200), FaultDetector::new().take()),
+            |it, node| it.on_pong(node, (5, Timestamp(200)), 5, incidents(1)),
+            |it, _| it.on_probed(Timestamp(200), FaultDetector::new().take_pending()),
             |it, _| {
-                it.proposed(Timestamp(100));
-                it.settled(true, Timestamp(900));
+                it.on_proposed(Timestamp(100));
+                it.on_proposal_completed(true, Timestamp(900));
             },
             |it, _| {
-                it.proposed(Timestamp(100));
-                it.settled(false, Timestamp(101));
+                it.on_proposed(Timestamp(100));
+                it.on_proposal_completed(false, Timestamp(101));
             },
         ];
         for (number, fault) in faults.into_iter().enumerate() {
             let (mut detector, node) = healthy();
             fault(&mut detector, node);
-            assert!(detector.take().cluster, "fault {number}");
+            assert!(detector.take_pending().cluster, "fault {number}");
         }
     }
 }

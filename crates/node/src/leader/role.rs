@@ -10,19 +10,19 @@ use trellis_types::Timestamp;
 
 use super::{
     LeaderHandle,
-    handle::{EVENTS_MAX, Shared},
+    handle::{EVENTS_MAX, LeaderState},
     task::LeaderTask,
 };
-use crate::{clock::Start, core::Inner};
+use crate::{clock::ClockStart, data_plane::NodeContext};
 
 /// Leads whenever this node is elected, until the process ends.
-pub(crate) async fn watch_role(core: Arc<Inner>, consensus: Consensus) {
+pub(crate) async fn watch_role(context: Arc<NodeContext>, consensus: Consensus) {
     let mut role = consensus.role();
     loop {
-        let leads = role.borrow_and_update().leads();
-        if let Some(term) = leads {
-            lead(&core, &consensus, term).await;
-            continue_if_over(&mut role, term).await;
+        let leader_term = role.borrow_and_update().leader_term();
+        if let Some(term) = leader_term {
+            run_term(&context, &consensus, term).await;
+            wait_for_term_end(&mut role, term).await;
         } else if role.changed().await.is_err() {
             return;
         }
@@ -30,19 +30,19 @@ pub(crate) async fn watch_role(core: Arc<Inner>, consensus: Consensus) {
 }
 
 /// After a term: nothing more is done in it.
-async fn continue_if_over(role: &mut watch::Receiver<Role>, term: u64) {
-    while role.borrow_and_update().leads() == Some(term) {
+async fn wait_for_term_end(role: &mut watch::Receiver<Role>, term: u64) {
+    while role.borrow_and_update().leader_term() == Some(term) {
         if role.changed().await.is_err() {
             return;
         }
     }
 }
 
-async fn lead(core: &Arc<Inner>, consensus: &Consensus, term: u64) {
+async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) {
     let mut role = consensus.role();
     // The first entry of the term is applied when a read index is: now all of the log is known.
     loop {
-        if role.borrow_and_update().leads() != Some(term) {
+        if role.borrow_and_update().leader_term() != Some(term) {
             return;
         }
         if let Ok(index) = consensus.read_index().await
@@ -55,27 +55,31 @@ async fn lead(core: &Arc<Inner>, consensus: &Consensus, term: u64) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    if role.borrow_and_update().leads() != Some(term) {
+    if role.borrow_and_update().leader_term() != Some(term) {
         return;
     }
-    for told in consensus.clocks_of_voters(term) {
-        core.clocks
-            .heard_at(told.node, told.clock.into(), told.heard);
+    for report in consensus.voter_clocks(term) {
+        context
+            .clock
+            .record_reading_at(report.node, report.clock.into(), report.received_at);
     }
     let members = consensus.membership().members;
-    core.clocks.retain(|node| members.contains_key(&node));
-    let last = consensus.with_machine(|machine| machine.now());
+    context
+        .clock
+        .retain_peers(|node| members.contains_key(&node));
+    let last_timestamp = consensus.with_machine(|machine| machine.now());
     let now = crate::now();
-    let (clock, start) = core
-        .clocks
-        .begin_to_lead(last, core.settings.max_downtime, now);
+    let (clock, start) =
+        context
+            .clock
+            .start_leader_clock(last_timestamp, context.settings.max_downtime, now);
     match start {
-        Start::Warm => info!(term, at = clock.now(now).0, "leading"),
+        ClockStart::Warm => info!(term, at = clock.now(now).0, "leading"),
         // The log says no time yet: nothing is set that stood differently.
-        Start::Cold { .. } if last == Timestamp::default() => {
+        ClockStart::Cold { .. } if last_timestamp == Timestamp::default() => {
             info!(term, "became leader of a new cluster");
         }
-        Start::Cold { step_ms } => warn!(
+        ClockStart::Cold { step_ms } => warn!(
             term,
             at = clock.now(now).0,
             step_ms,
@@ -83,20 +87,27 @@ async fn lead(core: &Arc<Inner>, consensus: &Consensus, term: u64) {
         ),
     }
     let (sender, events) = mpsc::channel(EVENTS_MAX);
-    let shared = Arc::new(Shared {
+    let state = Arc::new(LeaderState {
         clock,
-        silent: Mutex::new(false),
-        present: Mutex::default(),
+        quorum_lost: Mutex::new(false),
+        live: Mutex::default(),
     });
-    *core.leading.lock() = Some(LeaderHandle {
+    *context.leader.lock() = Some(LeaderHandle {
         term,
         events: sender,
-        shared: shared.clone(),
+        state: state.clone(),
     });
-    core.forward_wake.notify_one();
-    LeaderTask::new(core.clone(), consensus.clone(), term, shared, last, now)
-        .serve(events, role)
-        .await;
-    *core.leading.lock() = None;
+    context.forwarder_wakeup.notify_one();
+    LeaderTask::new(
+        context.clone(),
+        consensus.clone(),
+        term,
+        state,
+        last_timestamp,
+        now,
+    )
+    .run(events, role)
+    .await;
+    *context.leader.lock() = None;
     info!(term, "no longer the leader");
 }

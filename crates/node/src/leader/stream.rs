@@ -12,112 +12,118 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use trellis_rpc::{
-    pb::{self, forward_down::Down, forward_end::Reason, forward_up::Up},
-    queue::check_batch,
+    codec::check_batch,
+    pb::{self, forward_downstream::FromLeader, forward_end::Reason, forward_upstream::ToLeader},
 };
-use trellis_types::{NodeId, OriginId, Run};
+use trellis_types::{Epoch, IncarnationId, NodeId};
 
-use super::{LeaderEvent, LeaderHandle, handle::DOWN_MAX};
-use crate::core::Inner;
+use super::{LeaderEvent, LeaderHandle, handle::DOWNSTREAM_MESSAGES_MAX};
+use crate::data_plane::NodeContext;
 use crate::incidents::IncidentReport;
 
 /// How long, and how often, the task of a leader that has just been elected is looked for.
-const OPENING_STEPS: u32 = 200;
-const OPENING_STEP: Duration = Duration::from_millis(5);
+const LEADER_POLLS_MAX: u32 = 200;
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Serves one stream of batches and pings from `from`. The same for other nodes and, in-process,
 /// for the leader's own origin.
 pub(crate) fn serve_forward(
-    core: Arc<Inner>,
+    context: Arc<NodeContext>,
     from: Option<NodeId>,
-    up: impl Stream<Item = Result<pb::ForwardUp, Status>> + Send + 'static,
-) -> BoxStream<'static, Result<pb::ForwardDown, Status>> {
-    static NEXT: AtomicU64 = AtomicU64::new(1);
-    let stream = NEXT.fetch_add(1, Ordering::Relaxed);
-    let (down, answers) = mpsc::channel(DOWN_MAX);
+    upstream: impl Stream<Item = Result<pb::ForwardUpstream, Status>> + Send + 'static,
+) -> BoxStream<'static, Result<pb::ForwardDownstream, Status>> {
+    static NEXT_STREAM_ID: AtomicU64 = AtomicU64::new(1);
+    let stream = NEXT_STREAM_ID.fetch_add(1, Ordering::Relaxed);
+    let (downstream, receiver) = mpsc::channel(DOWNSTREAM_MESSAGES_MAX);
     tokio::spawn(async move {
-        if let Err(reason) = listen(&core, from, stream, &down, up).await {
-            let _ = down.try_send(Down::End(pb::ForwardEnd {
+        if let Err(reason) = receive_messages(&context, from, stream, &downstream, upstream).await {
+            let _ = downstream.try_send(FromLeader::End(pb::ForwardEnd {
                 reason: reason.into(),
             }));
         }
     });
-    ReceiverStream::new(answers)
-        .map(|down| Ok(pb::ForwardDown { down: Some(down) }))
+    ReceiverStream::new(receiver)
+        .map(|downstream| {
+            Ok(pb::ForwardDownstream {
+                from_leader: Some(downstream),
+            })
+        })
         .boxed()
 }
 
 /// The way to the leader of that term. One that has only just been elected is waited for.
-async fn leader_of(core: &Inner, term: u64) -> Option<LeaderHandle> {
-    for _ in 0..OPENING_STEPS {
-        let leading = core.leading.lock().clone();
-        match leading {
-            Some(leading) => return (leading.term == term).then_some(leading),
-            None if core.leads(term) => tokio::time::sleep(OPENING_STEP).await,
+async fn wait_for_leader_task(context: &NodeContext, term: u64) -> Option<LeaderHandle> {
+    for _ in 0..LEADER_POLLS_MAX {
+        let leader = context.leader.lock().clone();
+        match leader {
+            Some(leader) => return (leader.term == term).then_some(leader),
+            None if context.is_leader_in(term) => tokio::time::sleep(LEADER_POLL_INTERVAL).await,
             None => return None,
         }
     }
     None
 }
 
-async fn listen(
-    core: &Inner,
+async fn receive_messages(
+    context: &NodeContext,
     from: Option<NodeId>,
     stream: u64,
-    down: &mpsc::Sender<Down>,
-    up: impl Stream<Item = Result<pb::ForwardUp, Status>>,
+    downstream: &mpsc::Sender<FromLeader>,
+    upstream: impl Stream<Item = Result<pb::ForwardUpstream, Status>>,
 ) -> Result<(), Reason> {
-    let mut up = pin!(up);
-    let first = up.next().await;
-    let Some(Ok(pb::ForwardUp {
-        up: Some(Up::Open(open)),
+    let mut upstream = pin!(upstream);
+    let first = upstream.next().await;
+    let Some(Ok(pb::ForwardUpstream {
+        to_leader: Some(ToLeader::Open(open)),
     })) = first
     else {
-        return Err(Reason::Doubt);
+        return Err(Reason::Reset);
     };
-    let origin = open
-        .origin
-        .map(|origin| OriginId {
-            node: NodeId(origin.node),
-            run: Run(origin.run),
+    let incarnation = open
+        .incarnation
+        .map(|incarnation| IncarnationId {
+            node: NodeId(incarnation.node),
+            epoch: Epoch(incarnation.epoch),
         })
-        .filter(|origin| from.is_none_or(|from| from == origin.node))
-        .ok_or(Reason::Doubt)?;
-    let leading = leader_of(core, open.term).await.ok_or(Reason::NotLeader)?;
-    let tell = async |event| {
-        leading
+        .filter(|incarnation| from.is_none_or(|from| from == incarnation.node))
+        .ok_or(Reason::Reset)?;
+    let leader = wait_for_leader_task(context, open.term)
+        .await
+        .ok_or(Reason::NotLeader)?;
+    let send_event = async |event| {
+        leader
             .events
             .send(event)
             .await
             .map_err(|_| Reason::NotLeader)
     };
-    tell(LeaderEvent::Open {
+    send_event(LeaderEvent::Open {
         stream,
-        origin,
-        down: down.clone(),
+        incarnation,
+        downstream: downstream.clone(),
     })
     .await?;
     let result = loop {
         let message = tokio::select! {
-            message = up.next() => message,
+            message = upstream.next() => message,
             // The leader has ended the stream.
-            () = down.closed() => break Ok(()),
+            () = downstream.closed() => break Ok(()),
         };
         let event = match message {
-            Some(Ok(pb::ForwardUp {
-                up: Some(Up::Batch(bytes)),
+            Some(Ok(pb::ForwardUpstream {
+                to_leader: Some(ToLeader::Batch(bytes)),
             })) => match check_batch(&bytes) {
-                Ok(checked) if checked.origin == origin => LeaderEvent::Batch {
+                Ok(header) if header.incarnation == incarnation => LeaderEvent::Batch {
                     stream,
-                    origin,
-                    seq: checked.seq,
-                    commands: checked.commands,
+                    incarnation,
+                    seq: header.seq,
+                    commands: header.commands,
                     bytes,
                 },
-                _ => break Err(Reason::Doubt),
+                _ => break Err(Reason::Reset),
             },
-            Some(Ok(pb::ForwardUp {
-                up: Some(Up::Pong(pong)),
+            Some(Ok(pb::ForwardUpstream {
+                to_leader: Some(ToLeader::Pong(pong)),
             })) => LeaderEvent::Pong {
                 stream,
                 number: pong.number,
@@ -127,11 +133,11 @@ async fn listen(
                     queues: pong.queue_incidents,
                 },
             },
-            Some(Ok(_)) => break Err(Reason::Doubt),
+            Some(Ok(_)) => break Err(Reason::Reset),
             Some(Err(_)) | None => break Ok(()),
         };
-        tell(event).await?;
+        send_event(event).await?;
     };
-    let _ = tell(LeaderEvent::Closed { stream }).await;
+    let _ = send_event(LeaderEvent::Closed { stream }).await;
     result
 }

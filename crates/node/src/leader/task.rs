@@ -1,6 +1,6 @@
-mod failures;
+mod dead_nodes;
 mod health;
-mod origins;
+mod incarnations;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,19 +18,19 @@ use tracing::{debug, info, warn};
 use trellis_consensus::{Consensus, Payload, Role};
 use trellis_queue::{LeaderCommand, Machine, Setting};
 use trellis_rpc::{
-    pb::{self, forward_down::Down, forward_end::Reason},
-    queue::encode_leader,
+    codec::encode_leader_command,
+    pb::{self, forward_downstream::FromLeader, forward_end::Reason},
 };
 use trellis_types::{
-    OriginId, Timestamp,
+    IncarnationId, Timestamp,
     seeded::{Bug, planted},
 };
 
 use super::{
-    Deliveries, LeaderEvent, Merger, Presence, acknowledged::Acknowledged, faults::FaultDetector,
-    handle::Shared, told::tell,
+    DeliveryLeases, LeaderEvent, LivenessTracker, ProposalBatcher, faults::FaultDetector,
+    handle::LeaderState, liveness_log::log_liveness_changes, quorum_ack::LastQuorumAck,
 };
-use crate::core::Inner;
+use crate::data_plane::NodeContext;
 use crate::incidents::Faults;
 
 /// How often the leader looks at its own acknowledgement, at ages and flags.
@@ -38,25 +38,25 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Pings are sent at every second look.
 const CHECKS_PER_PING: u64 = 2;
 /// Pings of a stream that are remembered until they are answered: a minute of them.
-const PINGS_KEPT: usize = 300;
+const UNANSWERED_PINGS_MAX: usize = 300;
 /// Consensus takes a proposal within this time, or it is stuck and the proposal a doubt.
-const PROPOSE_MAX: Duration = Duration::from_secs(1);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A Tick that failed is proposed again after this time: openraft refuses at once while no majority
 /// acknowledges the leader, and may notice that sooner than [`LeaderTask::look`] does.
-const TICK_AGAIN: Duration = Duration::from_millis(20);
+const TICK_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// While others work, the leader rests after a Tick that has left something over: so many times as
 /// long as the Tick took, at most so long. A million jobs that fall due at once then share the
 /// nodes with everybody instead of taking them.
-const STORM_REST_FACTOR: u32 = 2;
-const STORM_REST_MAX: Duration = Duration::from_millis(20);
+const TICK_THROTTLE_FACTOR: u32 = 2;
+const TICK_THROTTLE_MAX: Duration = Duration::from_millis(20);
 /// What is late by more than this gets Ticks of its own even if clients' entries, which take some of
 /// it along, never let the leader come to rest.
-const LATE_MAX: Duration = Duration::from_millis(250);
-type Settled = (What, Result<u64, String>);
+const TIMER_LAG_MAX: Duration = Duration::from_millis(250);
+type CompletedProposal = (ProposalKind, Result<u64, String>);
 
 /// What a receipt is for.
-enum What {
-    Batches(Vec<OriginId>),
+enum ProposalKind {
+    Batches(Vec<IncarnationId>),
     Tick,
     /// A recorded fault, a confirmation of health, or both.
     Health {
@@ -65,159 +65,160 @@ enum What {
     },
     Commands(Option<oneshot::Sender<Result<u64, String>>>),
     /// Of what became of origins: those that it resumes, each with the withdrawals before.
-    Origins(Vec<(OriginId, u64)>),
+    Incarnations(Vec<(IncarnationId, u64)>),
 }
 
-struct Stream {
-    origin: OriginId,
-    down: mpsc::Sender<Down>,
-    pings: u64,
-    sent: VecDeque<Sent>,
+struct NodeStream {
+    incarnation: IncarnationId,
+    downstream: mpsc::Sender<FromLeader>,
+    last_ping_number: u64,
+    unanswered: VecDeque<SentPing>,
 }
 
 /// A ping that may still be answered.
-struct Sent {
+struct SentPing {
     number: u64,
-    when: Instant,
+    sent_at: Instant,
     /// What entries that left with it were stamped with.
-    at: Timestamp,
+    timestamp: Timestamp,
     committed: u64,
 }
 
 /// One node's leading in one term.
 pub(super) struct LeaderTask {
-    core: Arc<Inner>,
+    context: Arc<NodeContext>,
     consensus: Consensus,
     term: u64,
-    shared: Arc<Shared>,
+    state: Arc<LeaderState>,
     /// The last `at` that was stamped.
-    last: Timestamp,
-    merger: Merger,
-    presence: Presence,
-    deliveries: Deliveries,
+    last_timestamp: Timestamp,
+    batcher: ProposalBatcher,
+    liveness: LivenessTracker,
+    leases: DeliveryLeases,
     faults: FaultDetector,
     /// Proposed faults whose outcome is not known yet.
-    faults_proposed: usize,
+    fault_proposals: usize,
     /// What those proposals record.
-    unconfirmed_faults: Faults,
+    uncommitted_faults: Faults,
     /// A confirmation of health is outstanding.
-    confirming: bool,
-    streams: BTreeMap<u64, Stream>,
-    receipts: FuturesUnordered<BoxFuture<'static, Settled>>,
+    confirmation_in_flight: bool,
+    streams: BTreeMap<u64, NodeStream>,
+    proposals: FuturesUnordered<BoxFuture<'static, CompletedProposal>>,
     /// A Tick is outstanding.
-    tick: bool,
+    tick_in_flight: bool,
     /// When the last one failed.
-    tick_failed: Option<Instant>,
+    tick_failed_at: Option<Instant>,
     /// When the last one was proposed, and when the next may be if there was more to do.
-    tick_began: Instant,
-    tick_rests: Instant,
+    tick_proposed_at: Instant,
+    tick_throttled_until: Instant,
     /// When an entry of clients was proposed last.
-    others: Option<Instant>,
-    proposed_open: BTreeMap<OriginId, Instant>,
+    last_client_entry: Option<Instant>,
+    open_proposed_at: BTreeMap<IncarnationId, Instant>,
     checks: u64,
-    elected: Instant,
-    acknowledged: Acknowledged,
+    elected_at: Instant,
+    last_quorum_ack: LastQuorumAck,
 }
 
 impl LeaderTask {
     /// The log is known to its end: `last` is its last `at`.
     pub(super) fn new(
-        core: Arc<Inner>,
+        context: Arc<NodeContext>,
         consensus: Consensus,
         term: u64,
-        shared: Arc<Shared>,
-        last: Timestamp,
+        state: Arc<LeaderState>,
+        last_timestamp: Timestamp,
         now: Instant,
     ) -> Self {
-        let behind = *consensus.applied().borrow();
+        let applied_index = *consensus.applied().borrow();
         Self {
-            core,
+            context,
             consensus,
             term,
-            shared,
-            last,
-            merger: Merger::default(),
-            presence: Presence::new(now),
-            deliveries: Deliveries::new(last, behind),
+            state,
+            last_timestamp,
+            batcher: ProposalBatcher::default(),
+            liveness: LivenessTracker::new(now),
+            leases: DeliveryLeases::new(last_timestamp, applied_index),
             faults: FaultDetector::new(),
-            faults_proposed: 0,
-            unconfirmed_faults: Faults::default(),
-            confirming: false,
+            fault_proposals: 0,
+            uncommitted_faults: Faults::default(),
+            confirmation_in_flight: false,
             streams: BTreeMap::new(),
-            receipts: FuturesUnordered::new(),
-            tick: planted(Bug::TtrLostAtFailover) && last > Timestamp(0),
-            tick_failed: None,
-            tick_began: now,
-            tick_rests: now,
-            others: None,
-            proposed_open: BTreeMap::new(),
+            proposals: FuturesUnordered::new(),
+            tick_in_flight: planted(Bug::TtrLostAtFailover) && last_timestamp > Timestamp(0),
+            tick_failed_at: None,
+            tick_proposed_at: now,
+            tick_throttled_until: now,
+            last_client_entry: None,
+            open_proposed_at: BTreeMap::new(),
             checks: 0,
-            elected: now,
-            acknowledged: Acknowledged::new(now),
+            elected_at: now,
+            last_quorum_ack: LastQuorumAck::new(now),
         }
     }
 
     /// Leads until the role is another.
-    pub(super) async fn serve(
+    pub(super) async fn run(
         mut self,
         mut events: mpsc::Receiver<LeaderEvent>,
         mut role: watch::Receiver<Role>,
     ) {
-        self.begin_level().await;
+        self.set_initial_level().await;
         self.suspend_dead(|_| true).await;
         let mut applied = self.consensus.applied();
-        let mut looks = tokio::time::interval(CHECK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = tokio::time::interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let due = self.fall_due().await;
+            let next_tick = self.tick_if_due().await;
             tokio::select! {
                 changed = role.changed() => {
-                    if changed.is_err() || role.borrow_and_update().leads() != Some(self.term) {
+                    if changed.is_err() || role.borrow_and_update().leader_term() != Some(self.term) {
                         break;
                     }
                 }
                 Some(event) = events.recv() => {
-                    self.hear(event).await;
-                    self.hear_all(&mut events).await;
+                    self.on_event(event).await;
+                    self.drain_events(&mut events).await;
                     self.propose_batches().await;
                 }
-                Some(settled) = self.receipts.next() => {
-                    self.settle(settled);
-                    self.hear_all(&mut events).await;
+                Some(completed) = self.proposals.next() => {
+                    self.on_proposal_completed(completed);
+                    self.drain_events(&mut events).await;
                     self.propose_batches().await;
                 }
-                _ = looks.tick() => self.look().await,
-                () = tokio::time::sleep(due.unwrap_or(Duration::MAX)), if due.is_some() => {}
-                changed = applied.changed(), if !self.tick => {
+                _ = checks.tick() => self.run_checks().await,
+                () = tokio::time::sleep(next_tick.unwrap_or(Duration::MAX)), if next_tick.is_some() => {}
+                changed = applied.changed(), if !self.tick_in_flight => {
                     if changed.is_err() {
                         break;
                     }
                 }
             }
         }
-        self.end_all(Reason::NotLeader);
+        self.close_all_streams(Reason::NotLeader);
     }
 
     /// Sets the feature level of a cluster without a past, before anybody's origin is opened.
-    async fn begin_level(&mut self) {
-        let first = self.core.first_level.load(Ordering::Relaxed);
+    async fn set_initial_level(&mut self) {
+        let initial = self.context.initial_level.load(Ordering::Relaxed);
         let level = self.consensus.with_machine(Machine::feature_level);
-        if level == 0 && first > 0 {
-            let begin = vec![LeaderCommand::Set(Setting::FeatureLevel(first))];
-            self.propose(Vec::new(), begin, What::Commands(None)).await;
+        if level == 0 && initial > 0 {
+            let commands = vec![LeaderCommand::Set(Setting::FeatureLevel(initial))];
+            self.propose(Vec::new(), commands, ProposalKind::Commands(None))
+                .await;
         }
     }
 
     /// Hears what is at hand, and what those who are about to run have to say: it rides together.
-    async fn hear_all(&mut self, events: &mut mpsc::Receiver<LeaderEvent>) {
+    async fn drain_events(&mut self, events: &mut mpsc::Receiver<LeaderEvent>) {
         tokio::task::yield_now().await;
         while let Ok(event) = events.try_recv() {
-            self.hear(event).await;
+            self.on_event(event).await;
         }
     }
 
     fn now(&self) -> Timestamp {
-        self.shared.clock.now(crate::now())
+        self.state.clock.now(crate::now())
     }
 
     /// How long ago it sent what a majority acknowledged last.
@@ -227,87 +228,92 @@ impl LeaderTask {
         }
         self.consensus
             .quorum_ack_age()
-            .unwrap_or_else(|| now.saturating_duration_since(self.elected))
+            .unwrap_or_else(|| now.saturating_duration_since(self.elected_at))
     }
 
-    fn silent(&self) -> bool {
-        *self.shared.silent.lock()
+    fn quorum_lost(&self) -> bool {
+        *self.state.quorum_lost.lock()
     }
 
     /// Proposes a Tick if something is due; else how long until something is.
-    async fn fall_due(&mut self) -> Option<Duration> {
-        if self.tick || self.silent() {
+    async fn tick_if_due(&mut self) -> Option<Duration> {
+        if self.tick_in_flight || self.quorum_lost() {
             return None;
         }
-        let (next, applied) = self
+        let (next_due, applied_time) = self
             .consensus
             .with_machine(|machine| (machine.next_due(), machine.now()));
-        let (next, now) = (next?, self.now());
-        let mut rest = self
-            .tick_failed
-            .map(|failed| TICK_AGAIN.saturating_sub(crate::since(failed)))
+        let (next_due, now) = (next_due?, self.now());
+        let mut delay = self
+            .tick_failed_at
+            .map(|failed| TICK_RETRY_DELAY.saturating_sub(crate::since(failed)))
             .unwrap_or_default();
-        if next <= applied {
+        if next_due <= applied_time {
             // The bound of an entry has left it over.
-            let late = Duration::from_millis(now.ms_since(next));
-            if self.merger.is_busy() && late <= LATE_MAX {
+            let lag = Duration::from_millis(now.ms_since(next_due));
+            if self.batcher.has_entries_in_flight() && lag <= TIMER_LAG_MAX {
                 // What is on its way takes some of it along, and this is asked again when it is applied.
                 return None;
             }
-            rest = rest.max(self.tick_rests.saturating_duration_since(crate::now()));
+            delay = delay.max(
+                self.tick_throttled_until
+                    .saturating_duration_since(crate::now()),
+            );
         }
-        if next > now || !rest.is_zero() {
-            return Some(rest.max(Duration::from_millis(next.ms_since(now))));
+        if next_due > now || !delay.is_zero() {
+            return Some(delay.max(Duration::from_millis(next_due.ms_since(now))));
         }
-        self.tick = true;
-        self.tick_began = crate::now();
-        self.propose(Vec::new(), vec![LeaderCommand::Tick], What::Tick)
+        self.tick_in_flight = true;
+        self.tick_proposed_at = crate::now();
+        self.propose(Vec::new(), vec![LeaderCommand::Tick], ProposalKind::Tick)
             .await;
         None
     }
 
-    async fn hear(&mut self, event: LeaderEvent) {
+    async fn on_event(&mut self, event: LeaderEvent) {
         match event {
             LeaderEvent::Open {
                 stream,
-                origin,
-                down,
+                incarnation,
+                downstream,
             } => {
-                if self.silent() {
-                    end(&down, Reason::NotLeader);
+                if self.quorum_lost() {
+                    send_end(&downstream, Reason::NotLeader);
                     return;
                 }
-                if let Some(before) = self.merger.open(origin, stream)
-                    && let Some(before) = self.streams.remove(&before)
+                if let Some(previous) = self.batcher.open(incarnation, stream)
+                    && let Some(previous) = self.streams.remove(&previous)
                 {
-                    end(&before.down, Reason::Doubt);
+                    send_end(&previous.downstream, Reason::Reset);
                 }
-                debug!(%origin, stream, "stream opened");
-                let at = self.stamp();
-                self.deliveries.heard(origin, at);
+                debug!(origin = %incarnation, stream, "stream opened");
+                let at = self.next_timestamp();
+                self.leases.renew(incarnation, at);
                 self.streams.insert(
                     stream,
-                    Stream {
-                        origin,
-                        down,
-                        pings: 0,
-                        sent: VecDeque::new(),
+                    NodeStream {
+                        incarnation,
+                        downstream,
+                        last_ping_number: 0,
+                        unanswered: VecDeque::new(),
                     },
                 );
-                self.ping(stream);
-                self.open_origin(origin).await;
+                self.send_ping(stream);
+                self.open_incarnation(incarnation).await;
             }
             LeaderEvent::Batch {
                 stream,
-                origin,
+                incarnation,
                 seq,
                 commands,
                 bytes,
             } => {
                 if self.streams.contains_key(&stream)
-                    && let Err(reason) = self.merger.take(origin, stream, seq, commands, bytes)
+                    && let Err(reason) =
+                        self.batcher
+                            .accept(incarnation, stream, seq, commands, bytes)
                 {
-                    self.end_stream(stream, reason);
+                    self.close_stream(stream, reason);
                 }
             }
             LeaderEvent::Pong {
@@ -317,134 +323,150 @@ impl LeaderTask {
                 incidents,
             } => {
                 if let Some(stream) = self.streams.get_mut(&stream) {
-                    while let Some(sent) = stream.sent.pop_front_if(|sent| sent.number <= number) {
+                    while let Some(sent) =
+                        stream.unanswered.pop_front_if(|sent| sent.number <= number)
+                    {
                         if sent.number == number {
-                            self.faults.answered(
-                                stream.origin,
-                                (sent.committed, sent.at),
+                            self.faults.on_pong(
+                                stream.incarnation,
+                                (sent.committed, sent.timestamp),
                                 applied,
                                 incidents.clone(),
                             );
                         }
                         if sent.number == number
-                            && self.presence.answered(
-                                stream.origin,
-                                sent.when,
+                            && self.liveness.on_pong(
+                                stream.incarnation,
+                                sent.sent_at,
                                 sent.committed,
                                 applied,
                             )
                         {
-                            self.deliveries.heard(stream.origin, sent.at);
+                            self.leases.renew(stream.incarnation, sent.timestamp);
                         }
                     }
                 }
             }
-            LeaderEvent::Probed { at, faults } => self.faults.probed(at, faults),
+            LeaderEvent::Probed { at, faults } => self.faults.on_probed(at, faults),
             LeaderEvent::Closed { stream } => {
-                if let Some(gone) = self.streams.remove(&stream) {
-                    self.merger.close(gone.origin);
-                    self.faults.report();
-                    self.suspend_dead(|origin| origin == gone.origin).await;
+                if let Some(closed) = self.streams.remove(&stream) {
+                    self.batcher.close(closed.incarnation);
+                    self.faults.report_cluster_fault();
+                    self.suspend_dead(|incarnation| incarnation == closed.incarnation)
+                        .await;
                 }
             }
-            LeaderEvent::Lead { commands, done } => {
-                self.propose(Vec::new(), commands, What::Commands(Some(done)))
+            LeaderEvent::Propose { commands, done } => {
+                self.propose(Vec::new(), commands, ProposalKind::Commands(Some(done)))
                     .await;
             }
         }
     }
 
     async fn propose_batches(&mut self) {
-        while !self.silent()
-            && let Some(merged) = self.merger.merge()
+        while !self.quorum_lost()
+            && let Some(entry) = self.batcher.next_entry()
         {
-            self.others = Some(crate::now());
+            self.last_client_entry = Some(crate::now());
             // A batch may end the session of a worker that gave up during the fault.
             self.propose_health(None).await;
             // The disks would be full before the next look at them: said in the log before this entry.
-            let bytes: usize = merged.batches.iter().map(Bytes::len).sum();
-            if self.core.room.is_used_up_by(bytes as u64) {
+            let bytes: usize = entry.batches.iter().map(Bytes::len).sum();
+            if self.context.disk_quota.is_exhausted_by(bytes as u64) {
                 warn!("a majority of nodes is low on disk space; refusing puts");
                 let refuse = vec![LeaderCommand::Set(Setting::PutsRefused(true))];
-                self.propose(Vec::new(), refuse, What::Commands(None)).await;
+                self.propose(Vec::new(), refuse, ProposalKind::Commands(None))
+                    .await;
             }
-            self.propose(merged.batches, Vec::new(), What::Batches(merged.origins))
-                .await;
+            self.propose(
+                entry.batches,
+                Vec::new(),
+                ProposalKind::Batches(entry.incarnations),
+            )
+            .await;
         }
     }
 
     /// What an entry that is proposed now is stamped with. Never less than before.
-    fn stamp(&mut self) -> Timestamp {
-        self.last = self.last.max(self.now());
-        self.last
+    fn next_timestamp(&mut self) -> Timestamp {
+        self.last_timestamp = self.last_timestamp.max(self.now());
+        self.last_timestamp
     }
 
-    async fn propose(&mut self, batches: Vec<Bytes>, leader: Vec<LeaderCommand>, what: What) {
+    async fn propose(
+        &mut self,
+        batches: Vec<Bytes>,
+        commands: Vec<LeaderCommand>,
+        kind: ProposalKind,
+    ) {
         let payload = Payload {
-            at: self.stamp(),
+            timestamp: self.next_timestamp(),
             batches,
-            leader: leader.iter().map(encode_leader).collect(),
+            leader_commands: commands.iter().map(encode_leader_command).collect(),
         };
-        self.faults.proposed(payload.at);
-        let proposing = self.consensus.propose(self.term, payload);
-        let proposed = tokio::time::timeout(PROPOSE_MAX, proposing)
+        self.faults.on_proposed(payload.timestamp);
+        let submission = self.consensus.propose(self.term, payload);
+        let submitted = tokio::time::timeout(PROPOSE_TIMEOUT, submission)
             .await
             .map_err(|_| "timed out submitting the proposal to consensus".to_owned())
-            .and_then(|proposed| proposed.map_err(|error| error.to_string()));
-        match proposed {
-            Ok(receipt) => self.receipts.push(Box::pin(async move {
-                let result = receipt.await.map_err(|error| error.to_string());
-                (what, result)
+            .and_then(|submitted| submitted.map_err(|error| error.to_string()));
+        match submitted {
+            Ok(proposal) => self.proposals.push(Box::pin(async move {
+                let result = proposal.await.map_err(|error| error.to_string());
+                (kind, result)
             })),
             // It may be in the log all the same; whoever sends it again is recognised.
-            Err(error) => self.settle((what, Err(error))),
+            Err(error) => self.on_proposal_completed((kind, Err(error))),
         }
     }
 
-    fn settle(&mut self, (what, result): Settled) {
-        self.faults.settled(result.is_ok(), self.now());
-        match what {
-            What::Health { is_fault, confirms } => {
-                self.faults_proposed -= usize::from(is_fault);
-                if self.faults_proposed == 0 {
-                    self.unconfirmed_faults = Faults::default();
+    fn on_proposal_completed(&mut self, (kind, result): CompletedProposal) {
+        self.faults
+            .on_proposal_completed(result.is_ok(), self.now());
+        match kind {
+            ProposalKind::Health { is_fault, confirms } => {
+                self.fault_proposals -= usize::from(is_fault);
+                if self.fault_proposals == 0 {
+                    self.uncommitted_faults = Faults::default();
                 }
-                self.confirming &= !confirms;
+                self.confirmation_in_flight &= !confirms;
             }
-            What::Batches(origins) => {
-                self.merger.settled();
+            ProposalKind::Batches(incarnations) => {
+                self.batcher.on_entry_completed();
                 if let Err(error) = result {
                     debug!(error, "proposal failed; its origins will resend");
-                    let doubtful: Vec<u64> = self
+                    let affected: Vec<u64> = self
                         .streams
                         .iter()
-                        .filter(|(_, stream)| origins.contains(&stream.origin))
+                        .filter(|(_, stream)| incarnations.contains(&stream.incarnation))
                         .map(|(id, _)| *id)
                         .collect();
-                    for stream in doubtful {
-                        self.end_stream(stream, Reason::Doubt);
+                    for stream in affected {
+                        self.close_stream(stream, Reason::Reset);
                     }
                 }
             }
-            What::Tick => {
-                self.tick = false;
+            ProposalKind::Tick => {
+                self.tick_in_flight = false;
                 let now = crate::now();
-                self.tick_failed = result.is_err().then_some(now);
-                if crate::others_work(self.others, now) {
-                    let took = now.saturating_duration_since(self.tick_began);
-                    self.tick_rests = now + (took * STORM_REST_FACTOR).min(STORM_REST_MAX);
+                self.tick_failed_at = result.is_err().then_some(now);
+                if crate::is_other_work_recent(self.last_client_entry, now) {
+                    let took = now.saturating_duration_since(self.tick_proposed_at);
+                    self.tick_throttled_until =
+                        now + (took * TICK_THROTTLE_FACTOR).min(TICK_THROTTLE_MAX);
                 }
             }
-            What::Origins(resumed) => match result {
+            ProposalKind::Incarnations(resumed) => match result {
                 Ok(index) => {
-                    for (origin, withdrawals) in resumed {
-                        self.deliveries.resumed(origin, withdrawals, index);
+                    for (incarnation, revocations) in resumed {
+                        self.leases
+                            .on_resume_applied(incarnation, revocations, index);
                     }
                 }
                 // The next look finds what is left to do.
                 Err(error) => debug!(error, "cannot update the state of origins"),
             },
-            What::Commands(done) => {
+            ProposalKind::Commands(done) => {
                 if let Err(error) = &result {
                     debug!(error, "leader command failed");
                 }
@@ -456,129 +478,134 @@ impl LeaderTask {
         }
     }
 
-    async fn look(&mut self) {
+    async fn run_checks(&mut self) {
         let now = crate::now();
         self.checks += 1;
         let age = self.quorum_age(now);
-        self.acknowledged.seen(age, now);
-        if age > self.core.settings.election_timeout_max {
-            if !std::mem::replace(&mut *self.shared.silent.lock(), true) {
+        self.last_quorum_ack.observe(age, now);
+        if age > self.context.settings.election_timeout_max {
+            if !std::mem::replace(&mut *self.state.quorum_lost.lock(), true) {
                 warn!(
                     term = self.term,
-                    age = ?self.acknowledged.age(now),
+                    age = ?self.last_quorum_ack.age(now),
                     "no majority acknowledges this leader"
                 );
             }
-            self.end_all(Reason::NotLeader);
+            self.close_all_streams(Reason::NotLeader);
             return;
         }
-        if std::mem::replace(&mut *self.shared.silent.lock(), false) {
+        if std::mem::replace(&mut *self.state.quorum_lost.lock(), false) {
             info!(
                 term = self.term,
                 "a majority acknowledges this leader again"
             );
-            self.presence.start_again(now);
-            self.faults.report();
+            self.liveness.reset(now);
+            self.faults.report_cluster_fault();
         }
         let views: Vec<_> = self
             .consensus
-            .with_machine(|machine| machine.origins().collect());
+            .with_machine(|machine| machine.incarnations().collect());
         self.check_health(&views).await;
-        let wanting: Vec<OriginId> = self.streams.values().map(|stream| stream.origin).collect();
-        self.deliveries.retain(|origin| {
-            wanting.contains(&origin) || views.iter().any(|view| view.open == Some(origin))
+        let connected: Vec<IncarnationId> = self
+            .streams
+            .values()
+            .map(|stream| stream.incarnation)
+            .collect();
+        self.leases.retain(|incarnation| {
+            connected.contains(&incarnation)
+                || views.iter().any(|view| view.open == Some(incarnation))
         });
         // A suspension may have failed half-way, so that the machine knows nothing of it: a resume makes
         // sure.
         let views = views.into_iter().map(|view| {
-            let withdrawn = view
+            let revoked = view
                 .open
-                .filter(|origin| self.deliveries.is_withdrawn(*origin));
-            (view, withdrawn.is_some())
+                .filter(|incarnation| self.leases.is_revoked(*incarnation));
+            (view, revoked.is_some())
         });
-        let lease = self.core.settings.node_lease;
-        let commands = self.presence.check(now, CHECK_INTERVAL, lease, views);
-        *self.shared.present.lock() = self.presence.present(now);
+        let node_lease = self.context.settings.node_lease;
+        let commands = self.liveness.check(now, CHECK_INTERVAL, node_lease, views);
+        *self.state.live.lock() = self.liveness.live_incarnations(now);
         if !commands.is_empty() {
-            tell(&commands, &self.consensus.membership());
-            self.propose_for_origins(commands).await;
+            log_liveness_changes(&commands, &self.consensus.membership());
+            self.propose_incarnation_changes(commands).await;
         }
-        self.proposed_open
-            .retain(|origin, _| wanting.contains(origin));
-        for origin in wanting {
-            self.open_origin(origin).await;
+        self.open_proposed_at
+            .retain(|incarnation, _| connected.contains(incarnation));
+        for incarnation in connected {
+            self.open_incarnation(incarnation).await;
         }
         if self.checks.is_multiple_of(CHECKS_PER_PING) {
             let streams: Vec<u64> = self.streams.keys().copied().collect();
             for stream in streams {
-                self.ping(stream);
+                self.send_ping(stream);
             }
         }
     }
 
-    fn ping(&mut self, id: u64) {
+    fn send_ping(&mut self, id: u64) {
         let at = self.now();
         let now = crate::now();
-        let Some(origin) = self.streams.get(&id).map(|stream| stream.origin) else {
+        let Some(incarnation) = self.streams.get(&id).map(|stream| stream.incarnation) else {
             return;
         };
-        let ended = self.consensus.with_machine(|machine| {
-            machine
-                .origin(origin.node)
-                .is_some_and(|view| view.highest_run >= origin.run && view.open != Some(origin))
+        let incarnation_ended = self.consensus.with_machine(|machine| {
+            machine.incarnation(incarnation.node).is_some_and(|view| {
+                view.highest_epoch >= incarnation.epoch && view.open != Some(incarnation)
+            })
         });
         let committed = self.consensus.committed();
-        let stamp = self.stamp();
-        let (deliver_until, deliver_behind) = self.deliveries.of(origin);
+        let timestamp = self.next_timestamp();
+        let (lease_expiry, min_applied_index) = self.leases.current(incarnation);
         let age = self.quorum_age(now);
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
-        stream.pings += 1;
-        stream.sent.push_back(Sent {
-            number: stream.pings,
-            when: now,
-            at: stamp,
+        stream.last_ping_number += 1;
+        stream.unanswered.push_back(SentPing {
+            number: stream.last_ping_number,
+            sent_at: now,
+            timestamp,
             committed,
         });
-        if stream.sent.len() > PINGS_KEPT {
-            stream.sent.pop_front();
+        if stream.unanswered.len() > UNANSWERED_PINGS_MAX {
+            stream.unanswered.pop_front();
         }
         let ping = pb::Ping {
-            number: stream.pings,
-            at: at.0,
+            number: stream.last_ping_number,
+            cluster_time_ms: at.0,
             quorum_age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
-            committed,
-            accepted: self.merger.accepted(origin),
-            ended,
-            deliver_until: deliver_until.0,
-            deliver_behind,
+            commit_index: committed,
+            last_accepted_seq: self.batcher.last_accepted_seq(incarnation),
+            incarnation_ended,
+            lease_expiry_ms: lease_expiry.0,
+            lease_min_applied_index: min_applied_index,
         };
-        if stream.down.try_send(Down::Ping(ping)).is_err() {
+        if stream.downstream.try_send(FromLeader::Ping(ping)).is_err() {
             // It is gone, or takes nothing.
-            self.end_stream(id, Reason::Doubt);
+            self.close_stream(id, Reason::Reset);
         }
     }
 
-    fn end_stream(&mut self, id: u64, reason: Reason) {
+    fn close_stream(&mut self, id: u64, reason: Reason) {
         if let Some(stream) = self.streams.remove(&id) {
-            debug!(origin = %stream.origin, stream = id, ?reason, "stream ended");
-            self.merger.close(stream.origin);
-            end(&stream.down, reason);
+            debug!(origin = %stream.incarnation, stream = id, ?reason, "stream ended");
+            self.batcher.close(stream.incarnation);
+            send_end(&stream.downstream, reason);
         }
     }
 
-    fn end_all(&mut self, reason: Reason) {
-        let all: Vec<u64> = self.streams.keys().copied().collect();
-        for stream in all {
-            self.end_stream(stream, reason);
+    fn close_all_streams(&mut self, reason: Reason) {
+        let streams: Vec<u64> = self.streams.keys().copied().collect();
+        for stream in streams {
+            self.close_stream(stream, reason);
         }
     }
 }
 
 /// Says why, if there is room to say it; the end itself comes with the dropped sender.
-fn end(down: &mpsc::Sender<Down>, reason: Reason) {
-    let _ = down.try_send(Down::End(pb::ForwardEnd {
+fn send_end(downstream: &mpsc::Sender<FromLeader>, reason: Reason) {
+    let _ = downstream.try_send(FromLeader::End(pb::ForwardEnd {
         reason: reason.into(),
     }));
 }

@@ -5,45 +5,45 @@ use std::time::Duration;
 use bytes::Bytes;
 use trellis_consensus::Membership;
 use trellis_rpc::{ClusterId, pb};
-use trellis_types::{NodeId, Run};
+use trellis_types::{Epoch, NodeId};
 
-use super::{BindRequest, HelloAnswer, Known, Seed, Twin};
-use crate::upkeep::{DigestSample, DiskSpace, Seen};
+use super::{BindRequest, DuplicateNode, DurableProgress, HelloResponse, Seed};
+use crate::upkeep::{DigestSample, DiskSpace, MemberReport};
 
-pub(crate) fn cluster_bytes(cluster: ClusterId) -> Bytes {
+pub(crate) fn encode_cluster_id(cluster: ClusterId) -> Bytes {
     Bytes::copy_from_slice(&cluster.0.to_be_bytes())
 }
 
 /// `None` for anything that is no sixteen bytes, and for "no cluster".
-pub(crate) fn cluster_id(raw: &[u8]) -> Option<ClusterId> {
+pub(crate) fn decode_cluster_id(raw: &[u8]) -> Option<ClusterId> {
     let raw: [u8; 16] = raw.try_into().ok()?;
     Some(ClusterId(u128::from_be_bytes(raw))).filter(|cluster| *cluster != ClusterId::NONE)
 }
 
-pub(crate) fn hello_answer(reply: pb::HelloReply) -> HelloAnswer {
-    HelloAnswer {
+pub(crate) fn decode_hello(reply: pb::HelloReply) -> HelloResponse {
+    HelloResponse {
         from: NodeId(reply.from),
         name: reply.name,
-        cluster: reply.cluster.as_deref().and_then(cluster_id),
-        formed: reply.formed,
-        leads: reply.leads,
+        cluster: reply.cluster.as_deref().and_then(decode_cluster_id),
+        has_log: reply.has_log,
+        is_leader: reply.is_leader,
         leader: reply.leader.map(NodeId),
         membership: reply.membership.map(Membership::from).unwrap_or_default(),
-        knows: Known {
-            run: Run(reply.run),
-            term: reply.term,
-            flushed: reply.flushed,
+        caller_progress: DurableProgress {
+            epoch: Epoch(reply.caller_epoch),
+            term: reply.caller_term,
+            flushed: reply.caller_flushed,
         },
-        removed: reply.removed,
-        twin: reply.twin.map(|twin| Twin {
-            address: twin.address,
-            silent: twin.silent,
+        removed: reply.caller_removed,
+        duplicate: reply.duplicate.map(|duplicate| DuplicateNode {
+            address: duplicate.address,
+            unresponsive: duplicate.unresponsive,
         }),
-        awaits: reply.awaits,
+        awaited_members: reply.awaited_members,
     }
 }
 
-pub(crate) fn seed(seed: pb::Seed) -> Seed {
+pub(crate) fn decode_seed(seed: pb::Seed) -> Seed {
     Seed {
         name: seed.name,
         address: seed.address,
@@ -51,38 +51,46 @@ pub(crate) fn seed(seed: pb::Seed) -> Seed {
 }
 
 /// `None` if the cluster id is none.
-pub(crate) fn bind_request(request: pb::BindRequest) -> Option<BindRequest> {
+pub(crate) fn decode_bind_request(request: pb::BindRequest) -> Option<BindRequest> {
     Some(BindRequest {
-        cluster: cluster_id(&request.cluster)?,
+        cluster: decode_cluster_id(&request.cluster)?,
         from: request.from_name,
-        initial: request.initial.into_iter().map(seed).collect(),
+        initial_members: request
+            .initial_members
+            .into_iter()
+            .map(decode_seed)
+            .collect(),
     })
 }
 
-pub(crate) fn seen_message(node: NodeId, seen: Seen, age: Duration) -> pb::Seen {
-    pb::Seen {
+pub(crate) fn encode_member_report(
+    node: NodeId,
+    report: MemberReport,
+    age: Duration,
+) -> pb::MemberReport {
+    pb::MemberReport {
         node: node.0,
-        run: seen.known.run.0,
-        term: seen.known.term,
-        flushed: seen.known.flushed,
-        applied: seen.applied,
-        disk_free: seen.disk.free,
-        disk_total: seen.disk.total,
-        level: seen.level,
-        version: seen.version,
+        epoch: report.durable.epoch.0,
+        term: report.durable.term,
+        flushed: report.durable.flushed,
+        applied: report.applied,
+        disk_free: report.disk.free,
+        disk_total: report.disk.total,
+        level: report.level,
+        version: report.version,
         age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
-        address: seen.address,
-        quarantined: seen.quarantined,
-        jobs_max: seen.jobs_max,
-        peer_tls: seen.peer_tls,
-        tls_trouble: seen.tls_trouble,
+        address: report.address,
+        quarantined: report.quarantined,
+        jobs_max: report.jobs_max,
+        peer_tls: report.peer_tls,
+        tls_error: report.tls_error,
     }
 }
 
-pub(crate) fn seen(message: pb::Seen) -> (NodeId, Seen, Duration) {
-    let seen = Seen {
-        known: Known {
-            run: Run(message.run),
+pub(crate) fn decode_member_report(message: pb::MemberReport) -> (NodeId, MemberReport, Duration) {
+    let report = MemberReport {
+        durable: DurableProgress {
+            epoch: Epoch(message.epoch),
             term: message.term,
             flushed: message.flushed,
         },
@@ -95,26 +103,26 @@ pub(crate) fn seen(message: pb::Seen) -> (NodeId, Seen, Duration) {
         version: message.version,
         address: message.address,
         quarantined: message.quarantined,
-        wants_level: 0,
+        requested_level: 0,
         jobs_max: message.jobs_max,
         peer_tls: message.peer_tls,
-        tls_trouble: message.tls_trouble,
+        tls_error: message.tls_error,
     };
     (
         NodeId(message.node),
-        seen,
+        report,
         Duration::from_millis(message.age_ms),
     )
 }
 
-pub(crate) fn sample(message: pb::DigestSample) -> DigestSample {
+pub(crate) fn decode_sample(message: pb::DigestSample) -> DigestSample {
     DigestSample {
         index: message.index,
         digest: message.digest,
     }
 }
 
-pub(crate) fn sample_message(sample: DigestSample) -> pb::DigestSample {
+pub(crate) fn encode_sample(sample: DigestSample) -> pb::DigestSample {
     pb::DigestSample {
         index: sample.index,
         digest: sample.digest,

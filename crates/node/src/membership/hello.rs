@@ -6,19 +6,19 @@ use std::{
 use trellis_consensus::Membership;
 use trellis_rpc::ClusterId;
 use trellis_types::{
-    NodeId, Run,
+    Epoch, NodeId,
     seeded::{Bug, planted},
 };
 
 /// What a node's own disk says of it, before it takes part in anything.
 #[derive(Clone, Debug)]
-pub(crate) struct Own {
+pub(crate) struct LocalProgress {
     /// Its id.
     pub id: NodeId,
     /// Its name.
     pub name: String,
     /// The last run it used, not raised for this start.
-    pub run: Run,
+    pub epoch: Epoch,
     /// The highest term that it has acknowledged.
     pub term: u64,
     /// The last index in its log.
@@ -28,14 +28,14 @@ pub(crate) struct Own {
     /// The cluster that it is bound to.
     pub cluster: ClusterId,
     /// Who forms the cluster, while no membership is known to anybody.
-    pub initial: BTreeSet<String>,
+    pub initial_voters: BTreeSet<String>,
 }
 
 /// What others know of a node: what its disk must hold at least.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Known {
+pub(crate) struct DurableProgress {
     /// Its highest run.
-    pub run: Run,
+    pub epoch: Epoch,
     /// The highest term that it acknowledged.
     pub term: u64,
     /// The last committed index that it acknowledged in that term.
@@ -44,7 +44,7 @@ pub(crate) struct Known {
 
 /// One node's answer to a hello. It comes from disk and table and needs no vote.
 #[derive(Clone, Debug)]
-pub(crate) struct HelloAnswer {
+pub(crate) struct HelloResponse {
     /// Who answered.
     pub from: NodeId,
     /// Its name.
@@ -52,57 +52,57 @@ pub(crate) struct HelloAnswer {
     /// The cluster that it is bound to, if any.
     pub cluster: Option<ClusterId>,
     /// Whether it has a log entry, and so is part of a cluster that exists.
-    pub formed: bool,
+    pub has_log: bool,
     /// Whether it leads and a majority acknowledges it.
-    pub leads: bool,
+    pub is_leader: bool,
     /// The leader that it hears, itself included; `None` if it hears none.
     pub leader: Option<NodeId>,
     /// Its newest membership.
     pub membership: Membership,
     /// What it knows of the asker.
-    pub knows: Known,
+    pub caller_progress: DurableProgress,
     /// Whether the asker's id was removed from the cluster for ever.
     pub removed: bool,
     /// Another process counts as the asker's node.
-    pub twin: Option<Twin>,
+    pub duplicate: Option<DuplicateNode>,
     /// Whom it takes in without being told to, by name.
-    pub awaits: Vec<String>,
+    pub awaited_members: Vec<String>,
 }
 
 /// Another process of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Twin {
+pub(crate) struct DuplicateNode {
     /// Where it is.
     pub address: String,
     /// Nobody can tell whether it is still there.
-    pub silent: bool,
+    pub unresponsive: bool,
 }
 
 /// What a started node may do.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum HelloVerdict {
+pub(crate) enum HelloDecision {
     /// Ask again; the text says who is waited for and why.
     Wait(String),
     /// Take part in Raft.
-    Go(Go),
+    Participate(ParticipateReason),
     /// Never take part with this folder.
-    Stop(HelloStop),
+    Stop(HelloError),
 }
 
 /// Why a node may take part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Go {
+pub(crate) enum ParticipateReason {
     /// The leader answered.
-    LeaderAnswered(NodeId),
+    LeaderResponded(NodeId),
     /// A majority answered, and none of it hears a leader.
-    NobodyLeads,
+    LeaderlessMajority,
 }
 
-impl fmt::Display for Go {
+impl fmt::Display for ParticipateReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::LeaderAnswered(leader) => write!(f, "the leader, {leader}, responded"),
-            Self::NobodyLeads => {
+            Self::LeaderResponded(leader) => write!(f, "the leader, {leader}, responded"),
+            Self::LeaderlessMajority => {
                 f.write_str("a majority responded, and none of those nodes has a leader")
             }
         }
@@ -111,21 +111,21 @@ impl fmt::Display for Go {
 
 /// Why a node must not take part.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HelloStop {
+pub enum HelloError {
     /// The id is out of the cluster.
     #[error(
-        "node {id} was removed from the cluster (reported by {by}) and its ID cannot be reused; to join as a new \
+        "node {id} was removed from the cluster (reported by {reported_by}) and its ID cannot be reused; to join as a new \
          node, start with an empty data directory (docs/errors/removed-node.md)"
     )]
     Removed {
         /// This node.
         id: NodeId,
         /// Who says so.
-        by: String,
+        reported_by: String,
     },
     /// The folder is older than what others have seen of this node.
     #[error(
-        "this data directory is an outdated copy: it has {what} {own}, but {by} has seen {known} from node {id}; \
+        "this data directory is an outdated copy: it has {counter} {local}, but {reported_by} has seen {observed} from node {id}; \
          using it could lose acknowledged jobs; start with an empty data directory to join as a new node \
          (docs/errors/stale-folder.md)"
     )]
@@ -133,27 +133,27 @@ pub enum HelloStop {
         /// This node.
         id: NodeId,
         /// Which figure gives it away.
-        what: &'static str,
+        counter: &'static str,
         /// What the folder holds.
-        own: u64,
+        local: u64,
         /// What others have seen.
-        known: u64,
+        observed: u64,
         /// Who has seen it.
-        by: String,
+        reported_by: String,
     },
     /// The cluster is over.
     #[error(
-        "cluster {old} has been replaced: {by} now serves cluster {new}, which was restored from a backup or \
+        "cluster {old} has been replaced: {reported_by} now serves cluster {new}, which was restored from a backup or \
          recovered from one node; to join it, start this node with an empty data directory; to recover the jobs in \
          this directory, see docs/errors/succeeded.md"
     )]
-    Succeeded {
+    ClusterReplaced {
         /// Which.
         old: ClusterId,
         /// What took its place.
         new: ClusterId,
         /// Who says so.
-        by: String,
+        reported_by: String,
     },
     /// Another process is this node.
     #[error(
@@ -161,7 +161,7 @@ pub enum HelloStop {
          process and give it an empty data directory, or create a separate cluster from the copies with `trellis \
          member unbind --new-cluster` (docs/errors/copied-folder.md)"
     )]
-    Copied {
+    Duplicate {
         /// Which.
         id: NodeId,
         /// Where it runs.
@@ -176,54 +176,58 @@ pub enum HelloStop {
 /// majority. Answers of another cluster count for nothing.
 ///
 /// Source: design 12.5.
-pub(crate) fn hello_verdict(own: &Own, answers: &BTreeMap<NodeId, HelloAnswer>) -> HelloVerdict {
-    let ours = || {
-        answers
+pub(crate) fn decide_hello(
+    local: &LocalProgress,
+    responses: &BTreeMap<NodeId, HelloResponse>,
+) -> HelloDecision {
+    let same_cluster = || {
+        responses
             .values()
-            .filter(|answer| answer.cluster == Some(own.cluster))
+            .filter(|response| response.cluster == Some(local.cluster))
     };
-    if let Some(stop) = ours().find_map(|answer| must_stop(own, answer)) {
-        return HelloVerdict::Stop(stop);
+    if let Some(error) = same_cluster().find_map(|response| stop_reason(local, response)) {
+        return HelloDecision::Stop(error);
     }
-    let mut twins = ours().filter_map(|answer| Some((answer, answer.twin.as_ref()?)));
-    if let Some((answer, twin)) = twins.next() {
-        return HelloVerdict::Wait(format!(
+    let mut duplicates =
+        same_cluster().filter_map(|response| Some((response, response.duplicate.as_ref()?)));
+    if let Some((response, duplicate)) = duplicates.next() {
+        return HelloDecision::Wait(format!(
             "{} still identifies another process as this node, and it is unknown whether that process is running at {}",
-            answer.name, twin.address
+            response.name, duplicate.address
         ));
     }
-    if let Some(leader) = ours().find(|answer| answer.leads) {
-        return match leader.membership.members.contains_key(&own.id) {
-            true => HelloVerdict::Go(Go::LeaderAnswered(leader.from)),
-            false => HelloVerdict::Wait(format!(
+    if let Some(leader) = same_cluster().find(|response| response.is_leader) {
+        return match leader.membership.members.contains_key(&local.id) {
+            true => HelloDecision::Participate(ParticipateReason::LeaderResponded(leader.from)),
+            false => HelloDecision::Wait(format!(
                 "the leader {} does not list this node as a member",
                 leader.name
             )),
         };
     }
 
-    let newest = ours()
-        .map(|answer| &answer.membership)
-        .chain([&own.membership])
+    let newest = same_cluster()
+        .map(|response| &response.membership)
+        .chain([&local.membership])
         .max_by_key(|membership| membership.position)
         .filter(|membership| !membership.voters.is_empty());
-    let silent: BTreeSet<NodeId> = ours()
-        .filter(|answer| answer.leader.is_none())
-        .map(|answer| answer.from)
+    let leaderless: BTreeSet<NodeId> = same_cluster()
+        .filter(|response| response.leader.is_none())
+        .map(|response| response.from)
         .collect();
     let missing = match newest {
-        Some(membership) => missing_of_members(own, membership, &silent),
-        None => missing_of_initial(own, &silent, answers),
+        Some(membership) => missing_voters(local, membership, &leaderless),
+        None => missing_initial_voters(local, &leaderless, responses),
     };
     let Some(missing) = missing else {
-        return HelloVerdict::Go(Go::NobodyLeads);
+        return HelloDecision::Participate(ParticipateReason::LeaderlessMajority);
     };
 
-    let hearers: Vec<&str> = ours()
-        .filter(|answer| answer.leader.is_some())
-        .map(|answer| answer.name.as_str())
+    let with_leader: Vec<&str> = same_cluster()
+        .filter(|response| response.leader.is_some())
+        .map(|response| response.name.as_str())
         .collect();
-    HelloVerdict::Wait(if hearers.is_empty() {
+    HelloDecision::Wait(if with_leader.is_empty() {
         format!(
             "no majority has responded: waiting for {}",
             missing.join(", ")
@@ -231,67 +235,74 @@ pub(crate) fn hello_verdict(own: &Own, answers: &BTreeMap<NodeId, HelloAnswer>) 
     } else {
         format!(
             "waiting for a response from the leader, which is in contact with {}",
-            hearers.join(", ")
+            with_leader.join(", ")
         )
     })
 }
 
 /// Why this node must not take part, as one answer says.
-pub(crate) fn must_stop(own: &Own, answer: &HelloAnswer) -> Option<HelloStop> {
-    let by = answer.name.clone();
-    if answer.removed {
-        return Some(HelloStop::Removed { id: own.id, by });
+pub(crate) fn stop_reason(local: &LocalProgress, response: &HelloResponse) -> Option<HelloError> {
+    let reported_by = response.name.clone();
+    if response.removed {
+        return Some(HelloError::Removed {
+            id: local.id,
+            reported_by,
+        });
     }
-    if let Some(twin) = answer.twin.as_ref().filter(|twin| !twin.silent) {
-        let address = twin.address.clone();
-        return Some(HelloStop::Copied {
-            id: own.id,
+    if let Some(duplicate) = response
+        .duplicate
+        .as_ref()
+        .filter(|duplicate| !duplicate.unresponsive)
+    {
+        let address = duplicate.address.clone();
+        return Some(HelloError::Duplicate {
+            id: local.id,
             address,
         });
     }
     if planted(Bug::StaleDiskVotes) {
         return None;
     }
-    let stale = |what, own_value, known| {
-        Some(HelloStop::Stale {
-            id: own.id,
-            what,
-            own: own_value,
-            known,
-            by: by.clone(),
+    let stale = |counter, local_value, observed| {
+        Some(HelloError::Stale {
+            id: local.id,
+            counter,
+            local: local_value,
+            observed,
+            reported_by: reported_by.clone(),
         })
     };
-    let knows = answer.knows;
-    if knows.run > own.run {
-        return stale("run", own.run.0, knows.run.0);
+    let caller_progress = response.caller_progress;
+    if caller_progress.epoch > local.epoch {
+        return stale("run", local.epoch.0, caller_progress.epoch.0);
     }
-    if knows.term > own.term {
-        return stale("term", own.term, knows.term);
+    if caller_progress.term > local.term {
+        return stale("term", local.term, caller_progress.term);
     }
-    if knows.flushed > own.flushed {
-        return stale("log index", own.flushed, knows.flushed);
+    if caller_progress.flushed > local.flushed {
+        return stale("log index", local.flushed, caller_progress.flushed);
     }
     None
 }
 
 /// The names that are missing to a majority of every voter set; `None` if there is one.
-fn missing_of_members(
-    own: &Own,
+fn missing_voters(
+    local: &LocalProgress,
     membership: &Membership,
-    silent: &BTreeSet<NodeId>,
+    leaderless: &BTreeSet<NodeId>,
 ) -> Option<Vec<String>> {
     let mut missing = BTreeSet::new();
-    let mut short = false;
+    let mut lacks_majority = false;
     for voters in &membership.voters {
-        let (here, away): (Vec<NodeId>, Vec<NodeId>) = voters
+        let (responded, absent): (Vec<NodeId>, Vec<NodeId>) = voters
             .iter()
-            .partition(|id| **id == own.id || silent.contains(id));
-        if here.len() <= voters.len() / 2 {
-            short = true;
-            missing.extend(away);
+            .partition(|id| **id == local.id || leaderless.contains(id));
+        if responded.len() <= voters.len() / 2 {
+            lacks_majority = true;
+            missing.extend(absent);
         }
     }
-    short.then(|| {
+    lacks_majority.then(|| {
         let name = |id: NodeId| match membership.members.get(&id) {
             Some(member) => format!("{} at {}", member.name, member.address),
             None => format!("node {id}"),
@@ -301,23 +312,24 @@ fn missing_of_members(
 }
 
 /// The same over the initial members' names, while the cluster has no membership yet.
-fn missing_of_initial(
-    own: &Own,
-    silent: &BTreeSet<NodeId>,
-    answers: &BTreeMap<NodeId, HelloAnswer>,
+fn missing_initial_voters(
+    local: &LocalProgress,
+    leaderless: &BTreeSet<NodeId>,
+    responses: &BTreeMap<NodeId, HelloResponse>,
 ) -> Option<Vec<String>> {
-    let here: BTreeSet<&str> = silent
+    let responded: BTreeSet<&str> = leaderless
         .iter()
-        .filter_map(|id| answers.get(id))
-        .map(|answer| answer.name.as_str())
+        .filter_map(|id| responses.get(id))
+        .map(|response| response.name.as_str())
         .collect();
     // Its own voice counts, if it is one of them.
-    let heard = |name: &&String| here.contains(name.as_str()) || **name == own.name;
-    let voices = own.initial.iter().filter(heard).count();
-    (voices <= own.initial.len() / 2).then(|| {
-        own.initial
+    let has_responded = |name: &&String| responded.contains(name.as_str()) || **name == local.name;
+    let count = local.initial_voters.iter().filter(has_responded).count();
+    (count <= local.initial_voters.len() / 2).then(|| {
+        local
+            .initial_voters
             .iter()
-            .filter(|name| !heard(name))
+            .filter(|name| !has_responded(name))
             .cloned()
             .collect()
     })

@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use trellis_rpc::ClusterId;
-use trellis_types::{NodeId, Run};
+use trellis_types::{Epoch, NodeId};
 
 use super::{Disk, Identity};
 use crate::upkeep::DiskSpace;
@@ -18,16 +18,16 @@ use crate::upkeep::DiskSpace;
 #[derive(Debug)]
 pub struct MemoryIdentity {
     node: NodeId,
-    kept: Mutex<Kept>,
+    record: Mutex<MemoryRecord>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Kept {
+struct MemoryRecord {
     name: String,
     cluster: Option<ClusterId>,
-    run: Run,
+    epoch: Epoch,
     former_address: Option<String>,
-    takes_in: bool,
+    awaits_initial_members: bool,
 }
 
 impl MemoryIdentity {
@@ -35,14 +35,14 @@ impl MemoryIdentity {
     pub fn new(node: NodeId) -> Self {
         Self {
             node,
-            kept: Mutex::default(),
+            record: Mutex::default(),
         }
     }
 
     /// The first node of a restored cluster, which admits the other initial members.
     pub fn restored(node: NodeId) -> Self {
         let identity = Self::new(node);
-        identity.kept.lock().takes_in = true;
+        identity.record.lock().awaits_initial_members = true;
         identity
     }
 
@@ -50,7 +50,7 @@ impl MemoryIdentity {
     pub fn copy(&self) -> Self {
         Self {
             node: self.node,
-            kept: Mutex::new(self.kept.lock().clone()),
+            record: Mutex::new(self.record.lock().clone()),
         }
     }
 }
@@ -61,61 +61,61 @@ impl Identity for MemoryIdentity {
     }
 
     fn name(&self) -> String {
-        self.kept.lock().name.clone()
+        self.record.lock().name.clone()
     }
 
     fn cluster(&self) -> Option<ClusterId> {
-        self.kept.lock().cluster
+        self.record.lock().cluster
     }
 
-    fn run(&self) -> Run {
-        self.kept.lock().run
+    fn epoch(&self) -> Epoch {
+        self.record.lock().epoch
     }
 
-    fn next_run(&self) -> io::Result<Run> {
-        let mut kept = self.kept.lock();
-        kept.run.0 += 1;
-        Ok(kept.run)
+    fn next_epoch(&self) -> io::Result<Epoch> {
+        let mut record = self.record.lock();
+        record.epoch.0 += 1;
+        Ok(record.epoch)
     }
 
     fn bind(&self, cluster: ClusterId) -> io::Result<()> {
-        let mut kept = self.kept.lock();
-        match kept.cluster {
+        let mut record = self.record.lock();
+        match record.cluster {
             Some(bound) if bound != cluster => {
                 Err(io::Error::other(format!("bound to cluster {bound}")))
             }
             _ => {
-                kept.cluster = Some(cluster);
+                record.cluster = Some(cluster);
                 Ok(())
             }
         }
     }
 
     fn unbind(&self) -> io::Result<()> {
-        self.kept.lock().cluster = None;
+        self.record.lock().cluster = None;
         Ok(())
     }
 
     fn former_address(&self) -> Option<String> {
-        self.kept.lock().former_address.clone()
+        self.record.lock().former_address.clone()
     }
 
     fn set_former_address(&self, address: Option<String>) -> io::Result<()> {
-        self.kept.lock().former_address = address;
+        self.record.lock().former_address = address;
         Ok(())
     }
 
-    fn takes_in(&self) -> bool {
-        self.kept.lock().takes_in
+    fn awaits_initial_members(&self) -> bool {
+        self.record.lock().awaits_initial_members
     }
 
-    fn set_complete(&self) -> io::Result<()> {
-        self.kept.lock().takes_in = false;
+    fn mark_initial_members_joined(&self) -> io::Result<()> {
+        self.record.lock().awaits_initial_members = false;
         Ok(())
     }
 
     fn set_name(&self, name: &str) -> io::Result<()> {
-        name.clone_into(&mut self.kept.lock().name);
+        name.clone_into(&mut self.record.lock().name);
         Ok(())
     }
 }
@@ -126,7 +126,7 @@ pub struct MemoryDisk {
     free: AtomicU64,
     total: u64,
     compactions: AtomicU64,
-    quarantined: Mutex<Option<String>>,
+    quarantine_reason: Mutex<Option<String>>,
 }
 
 impl MemoryDisk {
@@ -136,7 +136,7 @@ impl MemoryDisk {
             free: AtomicU64::new(total),
             total,
             compactions: AtomicU64::new(0),
-            quarantined: Mutex::new(None),
+            quarantine_reason: Mutex::new(None),
         }
     }
 
@@ -171,7 +171,7 @@ impl Disk for MemoryDisk {
         0
     }
 
-    fn oldest_write(&self) -> Option<Duration> {
+    fn oldest_write_age(&self) -> Option<Duration> {
         None
     }
 
@@ -180,12 +180,12 @@ impl Disk for MemoryDisk {
         Ok(())
     }
 
-    fn quarantine(&self, why: &str) -> io::Result<()> {
-        *self.quarantined.lock() = Some(why.to_owned());
+    fn quarantine(&self, reason: &str) -> io::Result<()> {
+        *self.quarantine_reason.lock() = Some(reason.to_owned());
         Ok(())
     }
 
-    fn quarantined(&self) -> Option<String> {
-        self.quarantined.lock().clone()
+    fn quarantine_reason(&self) -> Option<String> {
+        self.quarantine_reason.lock().clone()
     }
 }

@@ -6,41 +6,46 @@
 //!
 //! Source: design 12 and 13.
 
-pub(crate) mod absence;
-pub(crate) mod change;
-pub(crate) mod changes;
+pub(crate) mod admin;
+pub(crate) mod bootstrap_plan;
+pub(crate) mod bootstrap_task;
+pub(crate) mod context;
 pub(crate) mod convert;
-pub(crate) mod copies;
-pub(crate) mod core_view;
-pub(crate) mod entering;
-pub(crate) mod first_boot;
-pub(crate) mod forming;
+pub(crate) mod data_plane_control;
+pub(crate) mod duplicate;
+pub(crate) mod fast_election;
 pub(crate) mod hello;
+pub(crate) mod membership_plan;
 pub mod memory;
 pub(crate) mod missing;
-pub(crate) mod order;
-pub(crate) mod parts;
-pub(crate) mod shared_state;
-pub(crate) mod succession;
-pub(crate) mod successor;
+pub(crate) mod probe;
+pub(crate) mod reconcile;
+pub(crate) mod replacement;
+pub(crate) mod startup_task;
+pub(crate) mod storage;
 mod survey;
 
-pub(crate) use absence::{Absence, look_for_absent};
-pub(crate) use change::{ChangeRefusal, ChangeStep, ClusterView, MemberView, next_step};
-pub use changes::Refused;
-pub(crate) use changes::{CHANGE_TIMEOUT, HOPS_MAX};
-pub(crate) use copies::watch_copies;
-pub use core_view::CoreView;
-pub(crate) use entering::{enter, watch_for_removal, watch_level};
-pub use forming::Seed;
-pub(crate) use forming::{BindRequest, Forming, FormingStep, Round};
-pub use hello::HelloStop;
-pub(crate) use hello::{Go, HelloAnswer, HelloVerdict, Known, Own, Twin, hello_verdict};
-pub(crate) use missing::ask_for_missing;
-pub(crate) use order::{cluster_view, keep_membership};
-pub use parts::{BadMembers, Disk, Identity, MemberSettings};
-pub use shared_state::NodeStop;
-pub(crate) use shared_state::{SharedState, Stage, shown};
-pub(crate) use succession::watch_leader;
-pub(crate) use successor::take_in_initial;
-pub use survey::{Sighting, survey};
+pub use admin::AdminError;
+pub(crate) use admin::{CHANGE_TIMEOUT, HOPS_MAX};
+pub use bootstrap_plan::Seed;
+pub(crate) use bootstrap_plan::{BindRequest, BootstrapConfig, BootstrapStep, DiscoveryRound};
+pub use context::FatalError;
+pub(crate) use context::{ClusterContext, Stage, format_cluster_id};
+pub use data_plane_control::DataPlaneControl;
+pub(crate) use duplicate::watch_duplicates;
+pub(crate) use fast_election::watch_leader;
+pub use hello::HelloError;
+pub(crate) use hello::{
+    DuplicateNode, DurableProgress, HelloDecision, HelloResponse, LocalProgress, ParticipateReason,
+    decide_hello,
+};
+pub(crate) use membership_plan::{
+    ClusterView, MemberView, MembershipError, MembershipStep, next_step,
+};
+pub(crate) use missing::contact_missing_members;
+pub(crate) use probe::{MemberProbe, probe_unreachable_members};
+pub(crate) use reconcile::{cluster_view, reconcile_membership};
+pub(crate) use replacement::await_initial_members;
+pub(crate) use startup_task::{start_participating, watch_feature_level, watch_for_removal};
+pub use storage::{Disk, Identity, MemberSettings, MemberSettingsError};
+pub use survey::{SurveyResponse, survey};

@@ -6,11 +6,11 @@ use parking_lot::Mutex;
 const SAMPLES_MAX: usize = 4_096;
 
 /// The newest samples that a report tells of.
-const NEWEST_TOLD: usize = 4;
+const NEWEST_REPORTED: usize = 4;
 
 /// And the newest at a multiple of each of these: two nodes that are apart by less than half of one
 /// most likely tell of the same.
-const ROUND_STEPS: [u64; 4] = [16, 128, 1_024, 2_048];
+const INDEX_MULTIPLES: [u64; 4] = [16, 128, 1_024, 2_048];
 
 /// The state's digest behind an applied entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,14 +24,14 @@ pub(crate) struct DigestSample {
 /// The newest digests of this node. Promise P7: the same applied index means the same state, and
 /// a digest proves it all the time.
 #[derive(Debug, Default)]
-pub(crate) struct Digests {
+pub(crate) struct RecentDigests {
     samples: Mutex<VecDeque<DigestSample>>,
 }
 
-impl Digests {
+impl RecentDigests {
     /// Notes the digest behind the entry `index`. Indexes ascend; an older one starts afresh
     /// (a snapshot replaced the state).
-    pub(crate) fn note(&self, index: u64, digest: u64) {
+    pub(crate) fn record(&self, index: u64, digest: u64) {
         let mut samples = self.samples.lock();
         match samples.back() {
             Some(last) if last.index == index => return,
@@ -56,31 +56,31 @@ impl Digests {
 
     /// What a report tells, oldest first: the newest, and some at round indexes, of which another
     /// node that is not at the very same place tells, too.
-    pub(crate) fn telling(&self) -> Vec<DigestSample> {
+    pub(crate) fn report_samples(&self) -> Vec<DigestSample> {
         let samples = self.samples.lock();
-        let round = |step: u64| {
+        let newest_multiple_of = |step: u64| {
             let mut newest_first = samples.iter().rev();
             newest_first.find(|sample| sample.index.is_multiple_of(step))
         };
-        let newest = samples.iter().rev().take(NEWEST_TOLD);
-        let mut told: Vec<DigestSample> = ROUND_STEPS
+        let newest = samples.iter().rev().take(NEWEST_REPORTED);
+        let mut reported: Vec<DigestSample> = INDEX_MULTIPLES
             .into_iter()
-            .filter_map(round)
+            .filter_map(newest_multiple_of)
             .chain(newest)
             .copied()
             .collect();
-        told.sort_by_key(|sample| sample.index);
-        told.dedup();
-        told
+        reported.sort_by_key(|sample| sample.index);
+        reported.dedup();
+        reported
     }
 
     /// This node's digest behind `index`, if it is still known.
     pub(crate) fn at(&self, index: u64) -> Option<u64> {
         let samples = self.samples.lock();
-        let place = samples
+        let position = samples
             .binary_search_by_key(&index, |sample| sample.index)
             .ok()?;
-        samples.get(place).map(|sample| sample.digest)
+        samples.get(position).map(|sample| sample.digest)
     }
 }
 
@@ -93,25 +93,32 @@ mod tests {
     }
 
     #[test]
-    fn two_busy_nodes_tell_of_an_index_in_common() {
-        let (one, other) = (Digests::default(), Digests::default());
-        (1..=3_000).for_each(|index| one.note(index, index));
-        (1..=3_900).for_each(|index| other.note(index, index));
-        let told = one.telling();
-        assert!(told.len() <= 8, "{told:?}");
-        assert!(told.contains(&sample(3_000, 3_000)), "the newest: {told:?}");
-        let common = |it: &DigestSample| other.telling().contains(it);
-        assert!(told.iter().any(common), "{told:?}, {:?}", other.telling());
+    fn reports_of_two_busy_nodes_share_an_index() {
+        let (one, other) = (RecentDigests::default(), RecentDigests::default());
+        (1..=3_000).for_each(|index| one.record(index, index));
+        (1..=3_900).for_each(|index| other.record(index, index));
+        let reported = one.report_samples();
+        assert!(reported.len() <= 8, "{reported:?}");
+        assert!(
+            reported.contains(&sample(3_000, 3_000)),
+            "the newest: {reported:?}"
+        );
+        let common = |candidate: &DigestSample| other.report_samples().contains(candidate);
+        assert!(
+            reported.iter().any(common),
+            "{reported:?}, {:?}",
+            other.report_samples()
+        );
     }
 
     #[test]
-    fn a_state_that_was_replaced_starts_afresh_and_memory_is_bounded() {
-        let digests = Digests::default();
-        digests.note(100, 1);
-        digests.note(7, 2);
+    fn a_lower_index_clears_the_samples_and_their_number_is_bounded() {
+        let digests = RecentDigests::default();
+        digests.record(100, 1);
+        digests.record(7, 2);
         assert_eq!(digests.newest(9), vec![sample(7, 2)]);
         for index in 8..10_000 {
-            digests.note(index, index);
+            digests.record(index, index);
         }
         assert_eq!(digests.newest(usize::MAX).len(), SAMPLES_MAX);
         assert_eq!(digests.at(7), None);

@@ -8,10 +8,10 @@ use trellis_consensus::Consensus;
 use trellis_queue::{Machine, TubeView};
 use trellis_types::{Timestamp, TubeName};
 
-use crate::Members;
+use crate::ClusterHandle;
 
 /// Tubes in one look: apply waits meanwhile.
-const TUBES_IN_A_LOOK: usize = 5_000;
+const TUBES_PER_SCAN: usize = 5_000;
 
 /// In which order tubes are told.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,19 +75,19 @@ pub struct QueuePage {
 
 impl QueuePage {
     /// Adds the same page of another group: then this one has the first `limit` of both.
-    pub fn add(&mut self, other: Self, order: QueueOrder, limit: usize) {
+    pub fn merge(&mut self, other: Self, order: QueueOrder, limit: usize) {
         add_totals(&mut self.totals, &other.totals);
         self.queues.extend(other.queues);
         order.sort(&mut self.queues);
-        let more = self.next.is_some() || other.next.is_some() || self.queues.len() > limit;
+        let has_more = self.next.is_some() || other.next.is_some() || self.queues.len() > limit;
         self.queues.truncate(limit);
         let last = self.queues.last().map(|last| last.name.clone());
-        self.next = last.filter(|_| more && order == QueueOrder::Name);
+        self.next = last.filter(|_| has_more && order == QueueOrder::Name);
     }
 }
 
 /// Removes unwanted tubes from a part of the list.
-type Narrow<'a> = &'a dyn Fn(&mut Vec<QueueSummary>);
+type RetainFn<'a> = &'a dyn Fn(&mut Vec<QueueSummary>);
 
 /// Which tubes are wanted.
 #[derive(Clone, Copy)]
@@ -97,63 +97,72 @@ pub struct QueueFilter<'a> {
     /// Behind which name they come.
     pub after: &'a str,
     /// Which may be seen; `None` is all. Others are not even counted.
-    pub seen: Option<&'a dyn Fn(&str) -> bool>,
+    pub visible: Option<&'a dyn Fn(&str) -> bool>,
     /// Called while the state is not locked.
-    pub narrow: Option<Narrow<'a>>,
+    pub retain: Option<RetainFn<'a>>,
 }
 
 impl QueueFilter<'_> {
-    fn sees(&self, tube: &TubeName) -> bool {
-        self.seen.is_none_or(|seen| seen(tube.as_str()))
+    fn is_visible(&self, tube: &TubeName) -> bool {
+        self.visible.is_none_or(|visible| visible(tube.as_str()))
     }
 
-    fn wants(&self, tube: &TubeName) -> bool {
-        tube.as_str().starts_with(self.prefix) && tube.as_str() > self.after && self.sees(tube)
+    fn matches(&self, tube: &TubeName) -> bool {
+        tube.as_str().starts_with(self.prefix)
+            && tube.as_str() > self.after
+            && self.is_visible(tube)
     }
 }
 
-impl Members {
+impl ClusterHandle {
     /// Up to `limit` tubes that are wanted, as this node has applied them. Blocks for some milliseconds with many tubes.
     pub fn queues(&self, filter: QueueFilter<'_>, order: QueueOrder, limit: usize) -> QueuePage {
         let Some(consensus) = self.0.consensus.get() else {
             return QueuePage::default();
         };
-        let now = self.0.core.get().and_then(|core| core.cluster_time());
+        let now = self
+            .0
+            .data_plane
+            .get()
+            .and_then(|data_plane| data_plane.cluster_time());
         let now = now.unwrap_or_default();
         let mut queues: Vec<QueueSummary> = Vec::new();
-        let mut more = false;
-        let mut seen = Seen::default();
-        for begin in (0..).step_by(TUBES_IN_A_LOOK) {
-            let Some(mut found) = look(consensus, begin, filter, order, now, &mut seen) else {
+        let mut has_more = false;
+        let mut scanned = ScanTotals::default();
+        for offset in (0..).step_by(TUBES_PER_SCAN) {
+            let Some(mut found) = scan(consensus, offset, filter, order, now, &mut scanned) else {
                 break;
             };
-            if let Some(narrow) = filter.narrow {
-                narrow(&mut found);
+            if let Some(retain) = filter.retain {
+                retain(&mut found);
             }
             queues.append(&mut found);
             order.sort(&mut queues);
-            more |= queues.len() > limit;
+            has_more |= queues.len() > limit;
             queues.truncate(limit);
         }
         if order != QueueOrder::Failures {
-            let counted = |machine: &Machine| {
-                let shown = queues.drain(..);
-                shown.map(|queue| with_failures(machine, queue)).collect()
+            let add_failures = |machine: &Machine| {
+                let page = queues.drain(..);
+                page.map(|queue| with_failures(machine, queue)).collect()
             };
-            queues = consensus.with_machine(counted);
+            queues = consensus.with_machine(add_failures);
         }
         let next = queues.last().map(|last| last.name.clone());
-        let all = |machine: &Machine| {
-            let all = totals(machine);
-            let queues = all.queues.saturating_sub(seen.others);
-            QueueTotals { queues, ..all }
+        let cluster_totals = |machine: &Machine| {
+            let cluster_totals = totals(machine);
+            let queues = cluster_totals.queues.saturating_sub(scanned.foreign_tubes);
+            QueueTotals {
+                queues,
+                ..cluster_totals
+            }
         };
         QueuePage {
-            totals: match filter.seen {
-                None => consensus.with_machine(all),
-                Some(_) => seen.totals,
+            totals: match filter.visible {
+                None => consensus.with_machine(cluster_totals),
+                Some(_) => scanned.totals,
             },
-            next: next.filter(|_| more && order == QueueOrder::Name),
+            next: next.filter(|_| has_more && order == QueueOrder::Name),
             queues,
         }
     }
@@ -161,62 +170,64 @@ impl Members {
 
 /// What was seen beside the tubes that are told.
 #[derive(Default)]
-struct Seen {
+struct ScanTotals {
     /// Of those that may be seen, if not all may.
     totals: QueueTotals,
     /// Tubes of which another group tells.
-    others: u64,
+    foreign_tubes: u64,
 }
 
 /// The tubes from number `begin` on that are wanted; `None` behind the last. If not all may be seen, adds up those that may.
-fn look(
+fn scan(
     consensus: &Consensus,
-    begin: usize,
+    offset: usize,
     filter: QueueFilter<'_>,
     order: QueueOrder,
     now: Timestamp,
-    seen: &mut Seen,
+    scanned: &mut ScanTotals,
 ) -> Option<Vec<QueueSummary>> {
     consensus.with_machine(|machine| {
         let now = now.max(machine.now());
-        let mut tubes = machine.tubes().skip(begin).take(TUBES_IN_A_LOOK).peekable();
+        let mut tubes = machine.tubes().skip(offset).take(TUBES_PER_SCAN).peekable();
         tubes.peek()?;
-        let mut told = Vec::new();
+        let mut summaries = Vec::new();
         for tube in tubes {
-            if is_of_another(machine, tube) {
-                seen.others += 1;
+            if belongs_to_other_group(machine, tube) {
+                scanned.foreign_tubes += 1;
                 continue;
             }
-            if filter.seen.is_some()
-                && filter.sees(tube)
+            if filter.visible.is_some()
+                && filter.is_visible(tube)
                 && let Some(view) = machine.tube(tube, now)
             {
-                add_totals(&mut seen.totals, &totals_of(machine, &view));
+                add_totals(&mut scanned.totals, &totals_of(machine, &view));
             }
-            let queue = filter.wants(tube).then(|| status(machine, tube, now));
+            let queue = filter.matches(tube).then(|| summarize(machine, tube, now));
             let queue = queue.flatten().map(|queue| match order {
                 QueueOrder::Failures => with_failures(machine, queue),
                 _ => queue,
             });
-            told.extend(queue);
+            summaries.extend(queue);
         }
-        Some(told)
+        Some(summaries)
     })
 }
 
 /// Whether another group tells of a tube: here are only clients who use its name.
-fn is_of_another(machine: &Machine, tube: &TubeName) -> bool {
+fn belongs_to_other_group(machine: &Machine, tube: &TubeName) -> bool {
     let Some(table) = machine.routing() else {
         return false;
     };
     let has_jobs = || {
         let view = machine.tube(tube, machine.now());
-        view.is_some_and(|it| it.ready + it.delayed + it.reserved + it.buried > 0)
+        view.is_some_and(|counts| {
+            counts.ready + counts.delayed + counts.reserved + counts.buried > 0
+        })
     };
     table.owner(tube) != machine.group() && !has_jobs()
 }
 
-fn status(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<QueueSummary> {
+fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<QueueSummary> {
     let view = machine.tube(tube, now)?;
     let dead_letters = machine.dead_letter_counts(tube);
     Some(QueueSummary {
@@ -239,7 +250,8 @@ fn status(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<QueueSum
 /// An hour has many steps, so only those are counted that are shown or sorted by it.
 fn with_failures(machine: &Machine, mut queue: QueueSummary) -> QueueSummary {
     let name = TubeName::parse(queue.name.as_bytes()).ok();
-    queue.failures_last_hour = name.and_then(|name| machine.failures_lately(&name, machine.now()));
+    queue.failures_last_hour =
+        name.and_then(|name| machine.failures_last_hour(&name, machine.now()));
     queue
 }
 
@@ -276,12 +288,12 @@ mod tests {
         };
         queues.retain(|queue| &*queue.name > after);
         order.sort(&mut queues);
-        let more = queues.len() > limit && order == QueueOrder::Name;
+        let has_more = queues.len() > limit && order == QueueOrder::Name;
         queues.truncate(limit);
         let last = queues.last().map(|last| last.name.clone());
         QueuePage {
             totals,
-            next: last.filter(|_| more),
+            next: last.filter(|_| has_more),
             queues,
         }
     }
@@ -292,17 +304,17 @@ mod tests {
             [("a", 1), ("c", 9), ("d", 2), ("g", 0)],
             [("b", 5), ("e", 7)],
         );
-        let both = |order, after: &str, limit| {
-            let mut both = page(&one, order, after, limit);
-            both.add(page(&two, order, after, limit), order, limit);
-            assert_eq!((both.totals.queues, both.totals.ready), (6, 24));
-            let names: String = both.queues.iter().map(|queue| &*queue.name).collect();
-            (names, both.next.unwrap_or_default())
+        let merged = |order, after: &str, limit| {
+            let mut merged = page(&one, order, after, limit);
+            merged.merge(page(&two, order, after, limit), order, limit);
+            assert_eq!((merged.totals.queues, merged.totals.ready), (6, 24));
+            let names: String = merged.queues.iter().map(|queue| &*queue.name).collect();
+            (names, merged.next.unwrap_or_default())
         };
         for limit in 1..8 {
             let (mut all, mut after) = (String::new(), String::new());
             loop {
-                let (names, next) = both(QueueOrder::Name, &after, limit);
+                let (names, next) = merged(QueueOrder::Name, &after, limit);
                 all += &names;
                 match next.is_empty() {
                     true => break,
@@ -311,7 +323,7 @@ mod tests {
             }
             assert_eq!(all, "abcdeg", "{limit} on a page");
         }
-        let longest = both(QueueOrder::Backlog, "", 3);
+        let longest = merged(QueueOrder::Backlog, "", 3);
         assert_eq!(longest, ("ceb".to_owned(), String::new()));
     }
 }

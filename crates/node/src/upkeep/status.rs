@@ -4,11 +4,11 @@ use serde::Serialize;
 use trellis_consensus::Role;
 use trellis_queue::{FEATURE_LEVEL, ServerView};
 
-use super::{Bounds, DiskSpace, UpgradeStatus, health::health, security, upgrade};
+use super::{CapacityLimits, DiskSpace, UpgradeStatus, checks::health, tls, upgrade};
 use crate::membership::{
-    SharedState, Stage,
-    absence::{REPORT_COUNTS_FOR, is_present},
-    successor,
+    ClusterContext, Stage,
+    probe::{STATUS_REPORT_AGE_MAX, is_live},
+    replacement,
 };
 
 /// How a node and its cluster are, as this node knows it. For people and programs; fields may be
@@ -153,41 +153,41 @@ pub struct MemberStatus {
 }
 
 /// Why puts get `OUT_OF_MEMORY` on all nodes; `None` if they are taken.
-pub(super) fn why_refused(
-    state: &SharedState,
+pub(super) fn puts_refused_reason(
+    context: &ClusterContext,
     server: &ServerView,
-    bounds: Bounds,
+    capacity: CapacityLimits,
 ) -> Option<String> {
     if !server.puts_refused {
-        let consensus = state.consensus.get();
-        if consensus.is_some_and(|it| it.with_machine(trellis_queue::Machine::is_memory_full)) {
+        let consensus = context.consensus.get();
+        if consensus.is_some_and(|raft| raft.with_machine(trellis_queue::Machine::is_memory_full)) {
             return Some(
                 "memory: jobs and managed queues have reached the capacity of the smallest member"
                     .to_owned(),
             );
         }
         // Before the start there is no bound and no job.
-        return (bounds != Bounds::default()).then(|| bounds.reached_by(server))?;
+        return (capacity != CapacityLimits::default()).then(|| capacity.reached_limit(server))?;
     }
-    let short = state.short_of_disk.lock();
-    let names: Vec<&str> = short.values().map(String::as_str).collect();
+    let low_disk = context.low_disk_voters.lock();
+    let names: Vec<&str> = low_disk.values().map(String::as_str).collect();
     Some(match names.is_empty() {
         true => "disk: a majority of nodes is about to run low on space".to_owned(),
         false => format!("disk: low on space: {}", names.join(", ")),
     })
 }
 
-pub(crate) fn status(state: &SharedState) -> Status {
-    let (stage, waits_for) = match &*state.stage.borrow() {
-        Stage::Forming(why) => ("forming", Some(why.clone())),
-        Stage::Hello(why) => ("hello", Some(why.clone())),
-        Stage::Running => ("running", state.missed.get().cloned()),
-        Stage::Stopped(why) => ("stopped", Some(why.to_string())),
+pub(crate) fn status(context: &ClusterContext) -> Status {
+    let (stage, waits_for) = match &*context.stage.borrow() {
+        Stage::Bootstrapping(reason) => ("forming", Some(reason.clone())),
+        Stage::Hello(reason) => ("hello", Some(reason.clone())),
+        Stage::Running => ("running", context.expected_elsewhere.get().cloned()),
+        Stage::Stopped(reason) => ("stopped", Some(reason.to_string())),
     };
-    let consensus = state.consensus.get();
+    let consensus = context.consensus.get();
     let metrics = consensus.map(|consensus| consensus.metrics());
-    let membership = state.membership();
-    let leader = state.leader();
+    let membership = context.membership();
+    let leader = context.active_leader();
     let name_of = |id| {
         membership
             .members
@@ -195,91 +195,95 @@ pub(crate) fn status(state: &SharedState) -> Status {
             .map(|member| member.name.clone())
     };
     // Of one moment: whoever compares nodes relies on it.
-    let (server, bounds, time, applied) = consensus
+    let (server, capacity, time, applied) = consensus
         .map(|consensus| {
-            consensus.with_machine_at(|machine, applied| {
+            consensus.with_machine_and_index(|machine, applied| {
                 (
                     machine.server(),
-                    Bounds::of(machine),
+                    CapacityLimits::from_machine(machine),
                     machine.now(),
                     applied,
                 )
             })
         })
         .unwrap_or_default();
-    let puts_refused_for = why_refused(state, &server, bounds);
+    let puts_refused_for = puts_refused_reason(context, &server, capacity);
     let last_log = metrics
         .as_ref()
         .and_then(|metrics| metrics.last_log)
         .unwrap_or_default();
-    let leads = state.leads().is_some();
-    let own = state.id();
+    let leads = context.leader_term().is_some();
+    let own_id = context.id();
 
-    let absent = state.absent.lock().clone();
+    let probes = context.member_probes.lock().clone();
     let members = membership.members.values().map(|member| {
-        let told = state.table.get(member.id);
+        let row = context.member_table.get(member.id);
         let progress = metrics
             .iter()
             .flat_map(|metrics| &metrics.peers)
             .find(|peer| peer.node == member.id);
-        let report_age_ms = told
+        let report_age_ms = row
             .as_ref()
             .map(|(_, age)| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        let applied = told.as_ref().map(|(seen, _)| seen.applied);
-        let reached = match progress {
+        let applied = row.as_ref().map(|(report, _)| report.applied);
+        let matched = match progress {
             Some(peer) => peer.matched,
-            None if member.id == own => Some(last_log),
+            None if member.id == own_id => Some(last_log),
             None => None,
         };
-        let is_fresh = told
+        let is_fresh = row
             .as_ref()
-            .is_some_and(|(_, age)| *age <= REPORT_COUNTS_FOR);
-        let present = is_present(state, member.id);
+            .is_some_and(|(_, age)| *age <= STATUS_REPORT_AGE_MAX);
+        let live = is_live(context, member.id);
         MemberStatus {
             node: member.id.to_string(),
             name: member.name.clone(),
             address: member.address.clone(),
             voter: membership.is_voter(member.id),
             leader: leader == Some(member.id),
-            present,
-            why_absent: absent
+            present: live,
+            why_absent: probes
                 .get(&member.id)
-                .filter(|_| !present)
-                .map(|it| it.why.clone()),
+                .filter(|_| !live)
+                .map(|probe| probe.reason.clone()),
             report_age_ms,
-            lag: reached
+            lag: matched
                 .filter(|_| leads)
                 .map(|index| last_log.saturating_sub(index)),
-            quarantined: match &told {
-                _ if member.id == own => Some(state.quarantined.get().is_some()),
-                Some((seen, _)) => Some(seen.quarantined).filter(|out| *out || is_fresh),
+            quarantined: match &row {
+                _ if member.id == own_id => Some(context.quarantine_reason.get().is_some()),
+                Some((report, _)) => {
+                    Some(report.quarantined).filter(|quarantined| *quarantined || is_fresh)
+                }
                 None => None,
             },
             applied,
-            version: match &told {
-                _ if member.id == own => Some(state.version.clone()),
-                Some((seen, _)) => Some(seen.version.clone()).filter(|version| !version.is_empty()),
+            version: match &row {
+                _ if member.id == own_id => Some(context.version.clone()),
+                Some((report, _)) => {
+                    Some(report.version.clone()).filter(|version| !version.is_empty())
+                }
                 None => None,
             },
-            disk: told.as_ref().and_then(|(seen, _)| seen.disk.known()),
-            peer_tls: told
-                .map(|(seen, _)| seen.peer_tls)
+            disk: row.as_ref().and_then(|(report, _)| report.disk.if_known()),
+            peer_tls: row
+                .map(|(report, _)| report.peer_tls)
                 .filter(|mode| !mode.is_empty()),
         }
     });
-    let core = state.core.get();
-    let origin = core.and_then(|core| core.origin());
-    let health = health(state);
+    let data_plane = context.data_plane.get();
+    let incarnation = data_plane.and_then(|data_plane| data_plane.incarnation());
+    let health = health(context);
     Status {
-        node: own.to_string(),
-        name: state.name().to_owned(),
-        version: state.version.clone(),
-        cluster: state.cluster().map(|cluster| cluster.to_string()),
+        node: own_id.to_string(),
+        name: context.name().to_owned(),
+        version: context.version.clone(),
+        cluster: context.cluster().map(|cluster| cluster.to_string()),
         stage,
         waits_for,
         ready: health.ready,
         not_ready: health.reasons().map(str::to_owned).collect(),
-        role: match state.role() {
+        role: match context.role() {
             Role::Leader { .. } => "leader",
             Role::Follower { .. } => "follower",
             Role::Candidate { .. } => "candidate",
@@ -300,36 +304,48 @@ pub(crate) fn status(state: &SharedState) -> Status {
             .and_then(|metrics| metrics.snapshot)
             .map(|position| position.index),
         purged: metrics.as_ref().and_then(|metrics| metrics.purged),
-        digest: state.observed.digests.newest(1).pop().map(|sample| Digest {
-            index: sample.index,
-            value: format!("{:016x}", sample.digest),
-        }),
-        digest_mismatches: state.digest_mismatches.load(Ordering::Relaxed),
-        quarantined: state.quarantined.get().cloned(),
-        in_doubt: state.doubt.lock().clone().map(|(_, why)| why),
-        forked: successor::forked(state),
-        origin: origin.map(|origin| origin.to_string()),
-        doors_open: origin.is_some(),
-        draining: *state.draining.borrow(),
-        drain: state.leaving.lock().step.clone(),
+        digest: context
+            .applied_info
+            .digests
+            .newest(1)
+            .pop()
+            .map(|sample| Digest {
+                index: sample.index,
+                value: format!("{:016x}", sample.digest),
+            }),
+        digest_mismatches: context.digest_mismatches.load(Ordering::Relaxed),
+        quarantined: context.quarantine_reason.get().cloned(),
+        in_doubt: context
+            .unresolved_divergence
+            .lock()
+            .clone()
+            .map(|(_, reason)| reason),
+        forked: replacement::fork_warning(context),
+        origin: incarnation.map(|incarnation| incarnation.to_string()),
+        doors_open: incarnation.is_some(),
+        draining: *context.draining.borrow(),
+        drain: context.drain_progress.lock().step.clone(),
         feature_level: server.feature_level,
         feature_level_max: FEATURE_LEVEL,
-        upgrade: upgrade::status(state),
+        upgrade: upgrade::status(context),
         jobs: server.ready + server.reserved + server.delayed + server.buried,
         tubes: server.tubes,
         job_bytes: server.job_bytes,
         time_ms: time.0,
-        puts_refused_here: core.is_some_and(|core| core.refuses_puts()),
+        puts_refused_here: data_plane.is_some_and(|data_plane| data_plane.refuses_puts()),
         puts_refused: puts_refused_for.is_some(),
         puts_refused_for,
-        jobs_max: bounds.jobs,
-        job_bytes_max: bounds.job_bytes,
-        left_out: state.left_out.load(Ordering::Relaxed),
-        short_of_disk: state.short_of_disk.lock().values().cloned().collect(),
-        changes: state.waiting_learners.lock().clone(),
-        disk: state.table.get(own).and_then(|(seen, _)| seen.disk.known()),
-        peer_tls: state.peers.security().mode.word(),
-        peer_tls_next: security::next(state),
+        jobs_max: capacity.jobs,
+        job_bytes_max: capacity.job_bytes,
+        left_out: context.excluded.load(Ordering::Relaxed),
+        short_of_disk: context.low_disk_voters.lock().values().cloned().collect(),
+        changes: context.waiting_learners.lock().clone(),
+        disk: context
+            .member_table
+            .get(own_id)
+            .and_then(|(report, _)| report.disk.if_known()),
+        peer_tls: context.peers.tls_status().mode.as_str(),
+        peer_tls_next: tls::next_step(context),
         members: members.collect(),
     }
 }

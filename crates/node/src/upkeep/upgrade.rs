@@ -12,68 +12,70 @@ use serde::Serialize;
 use tokio::time::timeout;
 use trellis_queue::FEATURE_LEVEL;
 
-use crate::Members;
-use crate::membership::{Refused, SharedState, changes::CHANGE_TIMEOUT};
+use crate::ClusterHandle;
+use crate::membership::{AdminError, ClusterContext, admin::CHANGE_TIMEOUT};
 
 /// How long all members have run a new version before the level rises by itself: time enough to find
 /// out that it does not do.
-const SETTLED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+const AUTO_FINISH_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What a node keeps of an upgrade. Lost when the process ends; the leader tells it again.
 #[derive(Debug, Default)]
-pub(crate) struct Upgrade {
+pub(crate) struct UpgradeTracker {
     /// The level that somebody on this node waits for, and until when.
-    wish: Mutex<Option<(u32, Instant)>>,
+    request: Mutex<Option<(u32, Instant)>>,
     /// The level above the cluster's that all members understand, and since when.
-    understood: Mutex<Option<(u32, Instant)>>,
+    supported: Mutex<Option<(u32, Instant)>>,
 }
 
-impl Upgrade {
-    fn wish(&self, level: u32, limit: Duration) {
-        let until = crate::now() + limit;
-        let mut wish = self.wish.lock();
-        let (other, longer) = wish.unwrap_or((level, until));
-        *wish = Some((level.max(other), until.max(longer)));
+impl UpgradeTracker {
+    fn request_level(&self, level: u32, timeout: Duration) {
+        let until = crate::now() + timeout;
+        let mut request = self.request.lock();
+        let (previous_level, previous_until) = request.unwrap_or((level, until));
+        *request = Some((level.max(previous_level), until.max(previous_until)));
     }
 
     /// The level that somebody on this node waits for; 0 if nobody does.
-    pub(crate) fn wanted(&self) -> u32 {
-        let wish = *self.wish.lock();
-        wish.filter(|(_, until)| *until > crate::now())
+    pub(crate) fn requested_level(&self) -> u32 {
+        let request = *self.request.lock();
+        request
+            .filter(|(_, until)| *until > crate::now())
             .map_or(0, |(level, _)| level)
     }
 
     /// All members understand `common`, as far as this node knows; `None` while it does not know all.
-    pub(crate) fn look(&self, common: Option<u32>, cluster: u32) {
+    pub(crate) fn update(&self, common: Option<u32>, cluster_level: u32) {
         let Some(common) = common else { return };
-        let mut understood = self.understood.lock();
-        if common <= cluster {
-            *understood = None;
-        } else if understood.is_none_or(|(level, _)| level != common) {
-            *understood = Some((common, crate::now()));
+        let mut supported = self.supported.lock();
+        if common <= cluster_level {
+            *supported = None;
+        } else if supported.is_none_or(|(level, _)| level != common) {
+            *supported = Some((common, crate::now()));
         }
     }
 
     /// The leader has known for `age` that all understand `level`.
-    pub(crate) fn learn(&self, level: u32, age: Duration) {
-        let then = crate::now().checked_sub(age);
-        if let (Some((known, since)), Some(then)) = (&mut *self.understood.lock(), then)
-            && *known == level
+    pub(crate) fn on_leader_report(&self, level: u32, age: Duration) {
+        let leader_start = crate::now().checked_sub(age);
+        if let (Some((own_level, since)), Some(leader_start)) =
+            (&mut *self.supported.lock(), leader_start)
+            && *own_level == level
         {
-            *since = then.min(*since);
+            *since = leader_start.min(*since);
         }
     }
 
     /// The level above the cluster's that all members understand, and for how long.
-    pub(crate) fn understood(&self) -> Option<(u32, Duration)> {
-        let (level, since) = (*self.understood.lock())?;
+    pub(crate) fn supported(&self) -> Option<(u32, Duration)> {
+        let (level, since) = (*self.supported.lock())?;
         Some((level, crate::since(since)))
     }
 
     /// The level that is due without anybody asking for it; 0 if none is.
-    pub(crate) fn settled(&self) -> u32 {
-        self.understood()
-            .filter(|(_, age)| *age >= SETTLED_AFTER)
+    pub(crate) fn auto_finish_level(&self) -> u32 {
+        self.supported()
+            .filter(|(_, age)| *age >= AUTO_FINISH_DELAY)
             .map_or(0, |(level, _)| level)
     }
 }
@@ -90,53 +92,53 @@ pub struct UpgradeStatus {
 }
 
 /// `None` if the cluster is at the newest level that a member understands, or not formed yet.
-pub(crate) fn status(state: &SharedState) -> Option<UpgradeStatus> {
-    let cluster = *state.observed.level().borrow();
-    let levels = levels(state);
+pub(crate) fn status(context: &ClusterContext) -> Option<UpgradeStatus> {
+    let cluster_level = *context.applied_info.watch_level().borrow();
+    let levels = member_levels(context);
     let newest = levels.iter().filter_map(|(_, level)| *level).max()?;
-    if cluster == 0 || newest <= cluster {
+    if cluster_level == 0 || newest <= cluster_level {
         return None;
     }
     let behind = levels.into_iter();
     let behind = behind.filter(|(_, level)| level.is_none_or(|level| level < newest));
-    let understood = state.upgrade.understood();
+    let supported = context.upgrade.supported();
     Some(UpgradeStatus {
         level: newest,
         behind: behind.map(|(member, _)| member).collect(),
-        rises_in_s: understood
+        rises_in_s: supported
             .filter(|(level, _)| *level == newest)
-            .map(|(_, age)| SETTLED_AFTER.saturating_sub(age).as_secs()),
+            .map(|(_, age)| AUTO_FINISH_DELAY.saturating_sub(age).as_secs()),
     })
 }
 
 /// Each member with its version, and the highest level that it understands.
-fn levels(state: &SharedState) -> Vec<(String, Option<u32>)> {
-    let members = state.membership().members.into_values();
-    let told = members.map(|member| {
-        if member.id == state.id() {
+fn member_levels(context: &ClusterContext) -> Vec<(String, Option<u32>)> {
+    let members = context.membership().members.into_values();
+    let levels_by_member = members.map(|member| {
+        if member.id == context.id() {
             return (member.name, Some(FEATURE_LEVEL));
         }
-        match state.table.get(member.id) {
-            Some((seen, _)) if seen.level > 0 => (
-                format!("{} ({})", member.name, seen.version),
-                Some(seen.level),
+        match context.member_table.get(member.id) {
+            Some((report, _)) if report.level > 0 => (
+                format!("{} ({})", member.name, report.version),
+                Some(report.level),
             ),
             _ => (format!("{} (no contact yet)", member.name), None),
         }
     });
-    told.collect()
+    levels_by_member.collect()
 }
 
 /// Keeps count of how long all members have been ready for the next level.
-pub(crate) fn look(state: &SharedState) {
-    let levels = levels(state).into_iter().map(|(_, level)| level);
+pub(crate) fn track_supported_level(context: &ClusterContext) {
+    let levels = member_levels(context).into_iter().map(|(_, level)| level);
     let common = levels.collect::<Option<Vec<u32>>>();
     let common = common.and_then(|levels| levels.into_iter().min());
-    let cluster = *state.observed.level().borrow();
-    state.upgrade.look(common, cluster);
+    let cluster_level = *context.applied_info.watch_level().borrow();
+    context.upgrade.update(common, cluster_level);
 }
 
-impl Members {
+impl ClusterHandle {
     /// To be called with a command at hand that needs `level`
     /// ([`Command::level`](trellis_queue::Command::level)), before it is submitted: has the cluster
     /// rise to it, and returns when this node has applied that. At once if it has.
@@ -144,25 +146,25 @@ impl Members {
     /// # Errors
     ///
     /// Who is behind: the upgrade is not finished.
-    pub async fn need_level(&self, level: u32) -> Result<(), Refused> {
-        let state: &Arc<SharedState> = &self.0;
-        let mut cluster = state.observed.level();
-        if *cluster.borrow() >= level {
+    pub async fn require_level(&self, level: u32) -> Result<(), AdminError> {
+        let context: &Arc<ClusterContext> = &self.0;
+        let mut cluster_level = context.applied_info.watch_level();
+        if *cluster_level.borrow() >= level {
             return Ok(());
         }
-        state.upgrade.wish(level, CHANGE_TIMEOUT);
-        let risen = cluster.wait_for(|cluster| *cluster >= level);
-        if let Ok(Ok(_)) = timeout(CHANGE_TIMEOUT, risen).await {
+        context.upgrade.request_level(level, CHANGE_TIMEOUT);
+        let raised = cluster_level.wait_for(|cluster_level| *cluster_level >= level);
+        if let Ok(Ok(_)) = timeout(CHANGE_TIMEOUT, raised).await {
             return Ok(());
         }
-        Err(match status(state) {
-            Some(status) if !status.behind.is_empty() => unfinished(&status.behind),
-            _ => Refused {
-                why: format!(
+        Err(match status(context) {
+            Some(status) if !status.behind.is_empty() => unfinished_error(&status.behind),
+            _ => AdminError {
+                reason: format!(
                     "timed out raising the feature level to {level}; check in `trellis status` that the cluster has \
                      a leader and that no member is joining"
                 ),
-                again: true,
+                retryable: true,
             },
         })
     }
@@ -173,24 +175,24 @@ impl Members {
     /// # Errors
     ///
     /// Who still runs an older version, or that there is no majority.
-    pub async fn finish_upgrade(&self) -> Result<String, Refused> {
-        let state = &self.0;
-        if !state.formed() {
-            return Err(Refused {
-                why: "this node is not part of a cluster yet".to_owned(),
-                again: true,
+    pub async fn finish_upgrade(&self) -> Result<String, AdminError> {
+        let context = &self.0;
+        if !context.has_log() {
+            return Err(AdminError {
+                reason: "this node is not part of a cluster yet".to_owned(),
+                retryable: true,
             });
         }
-        let Some(status) = status(state) else {
-            let level = *state.observed.level().borrow();
+        let Some(status) = status(context) else {
+            let level = *context.applied_info.watch_level().borrow();
             return Ok(format!(
                 "nothing to finish: the cluster is at feature level {level}, the highest that its members support"
             ));
         };
         if !status.behind.is_empty() {
-            return Err(unfinished(&status.behind));
+            return Err(unfinished_error(&status.behind));
         }
-        self.need_level(status.level).await?;
+        self.require_level(status.level).await?;
         Ok(format!(
             "the upgrade is finished: the cluster is at feature level {}",
             status.level
@@ -198,13 +200,13 @@ impl Members {
     }
 }
 
-fn unfinished(behind: &[String]) -> Refused {
-    Refused {
-        why: format!(
+fn unfinished_error(behind: &[String]) -> AdminError {
+    AdminError {
+        reason: format!(
             "the upgrade is not finished: {} must run the new version first",
             behind.join(", ")
         ),
-        again: false,
+        retryable: false,
     }
 }
 
@@ -217,56 +219,56 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3_600);
 
     #[tokio::test(start_paused = true)]
-    async fn a_level_is_due_when_all_have_understood_it_for_a_day() {
-        let upgrade = Upgrade::default();
-        upgrade.look(Some(1), 1);
-        assert_eq!(upgrade.understood(), None);
-        upgrade.look(Some(2), 1);
+    async fn a_level_is_due_when_all_have_supported_it_for_a_day() {
+        let upgrade = UpgradeTracker::default();
+        upgrade.update(Some(1), 1);
+        assert_eq!(upgrade.supported(), None);
+        upgrade.update(Some(2), 1);
         advance(23 * HOUR).await;
         // A leader that has just been elected does not know everybody yet.
-        upgrade.look(None, 1);
-        upgrade.look(Some(2), 1);
+        upgrade.update(None, 1);
+        upgrade.update(Some(2), 1);
         assert_eq!(
-            (upgrade.settled(), upgrade.understood()),
+            (upgrade.auto_finish_level(), upgrade.supported()),
             (0, Some((2, 23 * HOUR)))
         );
         advance(HOUR).await;
-        assert_eq!(upgrade.settled(), 2);
+        assert_eq!(upgrade.auto_finish_level(), 2);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_goes_back_begins_the_day_anew() {
-        let upgrade = Upgrade::default();
-        upgrade.look(Some(2), 1);
+    async fn a_downgrade_restarts_the_delay() {
+        let upgrade = UpgradeTracker::default();
+        upgrade.update(Some(2), 1);
         advance(23 * HOUR).await;
-        upgrade.look(Some(1), 1);
-        upgrade.look(Some(2), 1);
+        upgrade.update(Some(1), 1);
+        upgrade.update(Some(2), 1);
         advance(23 * HOUR).await;
-        assert_eq!(upgrade.settled(), 0);
+        assert_eq!(upgrade.auto_finish_level(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_was_started_again_learns_from_the_leader_how_long_it_has_been() {
+    async fn a_restarted_node_learns_the_elapsed_time_from_the_leader() {
         advance(48 * HOUR).await;
-        let upgrade = Upgrade::default();
-        upgrade.learn(2, 20 * HOUR);
+        let upgrade = UpgradeTracker::default();
+        upgrade.on_leader_report(2, 20 * HOUR);
         assert_eq!(
-            upgrade.understood(),
+            upgrade.supported(),
             None,
-            "it sees members that are behind"
+            "this node has not seen that all members support the level"
         );
-        upgrade.look(Some(2), 1);
-        upgrade.learn(2, 20 * HOUR);
-        upgrade.learn(2, HOUR);
-        assert_eq!(upgrade.understood(), Some((2, 20 * HOUR)));
+        upgrade.update(Some(2), 1);
+        upgrade.on_leader_report(2, 20 * HOUR);
+        upgrade.on_leader_report(2, HOUR);
+        assert_eq!(upgrade.supported(), Some((2, 20 * HOUR)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_wish_ends_with_the_patience_of_who_has_it() {
-        let upgrade = Upgrade::default();
-        upgrade.wish(2, CHANGE_TIMEOUT);
-        assert_eq!(upgrade.wanted(), 2);
+    async fn a_level_request_expires_after_its_timeout() {
+        let upgrade = UpgradeTracker::default();
+        upgrade.request_level(2, CHANGE_TIMEOUT);
+        assert_eq!(upgrade.requested_level(), 2);
         advance(CHANGE_TIMEOUT).await;
-        assert_eq!(upgrade.wanted(), 0);
+        assert_eq!(upgrade.requested_level(), 0);
     }
 }

@@ -14,54 +14,54 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use trellis_consensus::{
     ConsensusSettings,
-    memory::{MemoryLog, MemoryState},
+    testing::{MemoryLog, MemoryState},
 };
 use trellis_node::{
-    Answer, BootError, BootParts, CloseReason, Node, NodeSettings, ReplySink, boot,
+    BootError, BootParts, CloseReason, Node, NodeSettings, ReplySink, SessionReply, boot,
     membership::{
         MemberSettings, Seed,
         memory::{MemoryDisk, MemoryIdentity},
     },
-    upkeep::{DiskMark, MemberStatus, Status},
+    upkeep::{DiskThreshold, MemberStatus, Status},
 };
 use trellis_testkit::process::free_port;
 use trellis_types::{JobId, NodeId, Priority, Seconds, limits};
 use trellis_wire::beanstalk::Request;
 
 /// How long anything may take that a cluster waits for.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A lease for stories in which a silent node is given up.
 pub const SHORT_LEASE: Duration = Duration::from_secs(3);
 
 /// The nodes of one test, by name.
 pub struct Cluster {
-    machines: BTreeMap<String, Machine>,
+    hosts: BTreeMap<String, Host>,
     next_id: u64,
     /// Of nodes that are started from now on: the default, or [`SHORT_LEASE`].
     pub lease: Duration,
 }
 
 /// A node's place: its folder outlives the node.
-struct Machine {
+struct Host {
     address: String,
-    folder: Folder,
-    initial: Vec<String>,
+    dir: DataDir,
+    initial_members: Vec<String>,
     join: Vec<String>,
     /// The node whose folder was copied for this place.
     copy_of: Option<String>,
-    life: Option<Life>,
+    process: Option<RunningNode>,
 }
 
 /// What lies on a node's disk.
-pub struct Folder {
+pub struct DataDir {
     pub identity: Arc<MemoryIdentity>,
     pub log: MemoryLog,
     pub state: Arc<MemoryState>,
     pub disk: Arc<MemoryDisk>,
 }
 
-struct Life {
+struct RunningNode {
     runtime: Runtime,
     node: Node,
 }
@@ -71,7 +71,7 @@ fn free_address() -> String {
     SocketAddr::from(([127, 0, 0, 1], port)).to_string()
 }
 
-impl Folder {
+impl DataDir {
     fn empty(id: u64) -> Self {
         Self {
             identity: Arc::new(MemoryIdentity::new(NodeId(id))),
@@ -84,25 +84,25 @@ impl Folder {
 
 impl Cluster {
     /// Nodes that are to form one cluster together. None is started.
-    pub fn of(names: &[&str]) -> Self {
+    pub fn new(names: &[&str]) -> Self {
         // RUST_LOG=trellis_node=info shows what the nodes say.
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_thread_names(true)
             .try_init();
         let mut cluster = Self {
-            machines: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             next_id: 1,
             lease: NodeSettings::default().node_lease,
         };
-        let initial: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        let initial_members: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         for name in names {
-            cluster.build(
+            cluster.add_host(
                 name,
                 if names.len() == 1 {
                     Vec::new()
                 } else {
-                    initial.clone()
+                    initial_members.clone()
                 },
                 &[],
             );
@@ -111,46 +111,48 @@ impl Cluster {
     }
 
     /// A further node that is to join the cluster of `via`.
-    pub fn joining(&mut self, name: &str, via: &[&str]) {
-        self.build(name, Vec::new(), via);
+    pub fn add_joining_host(&mut self, name: &str, via: &[&str]) {
+        self.add_host(name, Vec::new(), via);
     }
 
     /// A node that is to form a cluster with `absent`, which is never started.
-    pub fn waiting_for(&mut self, name: &str, absent: &str) {
-        let initial = vec![absent.to_owned(), name.to_owned()];
-        self.build(absent, initial.clone(), &[]);
-        self.build(name, initial, &[]);
+    pub fn add_waiting_host(&mut self, name: &str, absent: &str) {
+        let initial_members = vec![absent.to_owned(), name.to_owned()];
+        self.add_host(absent, initial_members.clone(), &[]);
+        self.add_host(name, initial_members, &[]);
     }
 
-    fn build(&mut self, name: &str, initial: Vec<String>, via: &[&str]) {
-        let folder = Folder::empty(self.fresh_id());
+    fn add_host(&mut self, name: &str, initial_members: Vec<String>, via: &[&str]) {
+        let dir = DataDir::empty(self.fresh_id());
         let join = via.iter().map(|via| self.address(via)).collect();
-        let machine = Machine {
+        let host = Host {
             address: free_address(),
-            folder,
-            initial,
+            dir,
+            initial_members,
             join,
             copy_of: None,
-            life: None,
+            process: None,
         };
-        self.machines.insert(name.to_owned(), machine);
+        self.hosts.insert(name.to_owned(), host);
     }
 
     /// Another place, `name`, with a copy of the folder of `original` as it is now; that node goes on.
-    pub fn copy(&mut self, original: &str, name: &str) {
-        let Machine {
-            folder, initial, ..
-        } = &self.machines[original];
-        let copy = Folder {
-            identity: Arc::new(folder.identity.copy()),
-            log: folder.log.copy(),
-            state: Arc::new(folder.state.crash()),
+    pub fn clone_host(&mut self, original: &str, name: &str) {
+        let Host {
+            dir,
+            initial_members,
+            ..
+        } = &self.hosts[original];
+        let copy = DataDir {
+            identity: Arc::new(dir.identity.copy()),
+            log: dir.log.copy(),
+            state: Arc::new(dir.state.crash()),
             disk: Arc::new(MemoryDisk::new(1 << 40)),
         };
-        let initial = initial.clone();
-        self.build(name, initial, &[]);
-        let machine = self.machine(name);
-        (machine.folder, machine.copy_of) = (copy, Some(original.to_owned()));
+        let initial_members = initial_members.clone();
+        self.add_host(name, initial_members, &[]);
+        let host = self.host(name);
+        (host.dir, host.copy_of) = (copy, Some(original.to_owned()));
     }
 
     fn fresh_id(&mut self) -> u64 {
@@ -159,49 +161,46 @@ impl Cluster {
     }
 
     pub fn address(&self, name: &str) -> String {
-        self.machines[name].address.clone()
+        self.hosts[name].address.clone()
     }
 
-    pub fn folder(&self, name: &str) -> &Folder {
-        &self.machines[name].folder
+    pub fn dir(&self, name: &str) -> &DataDir {
+        &self.hosts[name].dir
     }
 
     /// The data folder is lost.
     pub fn wipe(&mut self, name: &str) {
         let id = self.fresh_id();
-        self.machine(name).folder = Folder::empty(id);
+        self.host(name).dir = DataDir::empty(id);
     }
 
     /// The data folder is replaced by a copy of another.
-    pub fn restore(&mut self, name: &str, identity: MemoryIdentity) {
-        self.machine(name).folder.identity = Arc::new(identity);
+    pub fn restore_identity(&mut self, name: &str, identity: MemoryIdentity) {
+        self.host(name).dir.identity = Arc::new(identity);
     }
 
     /// A copy of what is on the disk of a node that is not running.
     pub fn copy_storage(&mut self, name: &str) -> (MemoryLog, MemoryState) {
-        let folder = &mut self.machine(name).folder;
-        let copy = (folder.log.crash(), folder.state.crash());
-        folder.log = folder.log.crash();
-        folder.state = Arc::new(folder.state.crash());
+        let dir = &mut self.host(name).dir;
+        let copy = (dir.log.crash(), dir.state.crash());
+        dir.log = dir.log.crash();
+        dir.state = Arc::new(dir.state.crash());
         copy
     }
 
     /// The log and the state are replaced by older ones.
     pub fn restore_storage(&mut self, name: &str, log: MemoryLog, state: MemoryState) {
-        let folder = &mut self.machine(name).folder;
-        (folder.log, folder.state) = (log, Arc::new(state));
+        let dir = &mut self.host(name).dir;
+        (dir.log, dir.state) = (log, Arc::new(state));
     }
 
     /// Takes the folder of `other`'s node of the same name.
-    pub fn swap_folder(&mut self, name: &str, other: &mut Self) {
-        std::mem::swap(
-            &mut self.machine(name).folder,
-            &mut other.machine(name).folder,
-        );
+    pub fn swap_dir(&mut self, name: &str, other: &mut Self) {
+        std::mem::swap(&mut self.host(name).dir, &mut other.host(name).dir);
     }
 
-    fn machine(&mut self, name: &str) -> &mut Machine {
-        self.machines
+    fn host(&mut self, name: &str) -> &mut Host {
+        self.hosts
             .get_mut(name)
             .unwrap_or_else(|| panic!("no machine {name}"))
     }
@@ -213,8 +212,8 @@ impl Cluster {
     }
 
     pub fn try_start(&mut self, name: &str) -> Result<(), BootError> {
-        let seeds: Vec<Seed> = self.machines[name]
-            .initial
+        let seeds: Vec<Seed> = self.hosts[name]
+            .initial_members
             .iter()
             .map(|name| Seed {
                 name: name.clone(),
@@ -222,28 +221,28 @@ impl Cluster {
             })
             .collect();
         let lease = self.lease;
-        let machine = self.machine(name);
-        assert!(machine.life.is_none(), "{name} runs already");
+        let host = self.host(name);
+        assert!(host.process.is_none(), "{name} runs already");
         let parts = BootParts {
-            identity: machine.folder.identity.clone(),
-            log: machine.folder.log.clone(),
-            state: machine.folder.state.clone(),
-            disk: machine.folder.disk.clone(),
+            identity: host.dir.identity.clone(),
+            log: host.dir.log.clone(),
+            state: host.dir.state.clone(),
+            disk: host.dir.disk.clone(),
             settings: NodeSettings {
                 node_lease: lease,
                 ..NodeSettings::default()
             },
             consensus: ConsensusSettings::default(),
             members: MemberSettings {
-                name: machine.copy_of.as_deref().unwrap_or(name).to_owned(),
-                listen: machine
+                name: host.copy_of.as_deref().unwrap_or(name).to_owned(),
+                listen: host
                     .address
                     .parse()
                     .unwrap_or_else(|error| panic!("{error}")),
-                address: machine.address.clone(),
+                address: host.address.clone(),
                 initial_members: seeds,
-                join: machine.join.clone(),
-                disk_mark: DiskMark::default(),
+                join: host.join.clone(),
+                disk_threshold: DiskThreshold::default(),
                 jobs_max: limits::JOBS_MAX_DEFAULT,
             },
             version: "0.0.0-test".to_owned(),
@@ -255,12 +254,12 @@ impl Cluster {
             .build()
             .unwrap_or_else(|error| panic!("no runtime: {error}"));
         let node = runtime.block_on(boot(parts))?;
-        self.machine(name).life = Some(Life { runtime, node });
+        self.host(name).process = Some(RunningNode { runtime, node });
         Ok(())
     }
 
     pub fn start_all(&mut self) {
-        let names: Vec<String> = self.machines.keys().cloned().collect();
+        let names: Vec<String> = self.hosts.keys().cloned().collect();
         for name in names {
             self.start(&name);
         }
@@ -268,76 +267,73 @@ impl Cluster {
 
     /// Like `kill -9`: nothing is said to anybody.
     pub fn kill(&mut self, name: &str) {
-        if let Some(Life { runtime, node }) = self.machine(name).life.take() {
+        if let Some(RunningNode { runtime, node }) = self.host(name).process.take() {
             drop(node);
             // Waits until no task of it can touch its folder any more.
-            runtime.shutdown_timeout(PATIENCE);
-            let folder = &mut self.machine(name).folder;
-            folder.log = folder.log.crash();
-            folder.state = Arc::new(folder.state.crash());
+            runtime.shutdown_timeout(WAIT_TIMEOUT);
+            let dir = &mut self.host(name).dir;
+            dir.log = dir.log.crash();
+            dir.state = Arc::new(dir.state.crash());
         }
     }
 
     pub fn kill_all(&mut self) {
-        let names: Vec<String> = self.machines.keys().cloned().collect();
+        let names: Vec<String> = self.hosts.keys().cloned().collect();
         for name in names {
             self.kill(&name);
         }
     }
 
-    fn life(&self, name: &str) -> &Life {
-        self.machines[name]
-            .life
+    fn process(&self, name: &str) -> &RunningNode {
+        self.hosts[name]
+            .process
             .as_ref()
             .unwrap_or_else(|| panic!("{name} is not running"))
     }
 
     pub fn node(&self, name: &str) -> Node {
-        self.life(name).node.clone()
+        self.process(name).node.clone()
     }
 
     pub fn status(&self, name: &str) -> Status {
-        self.life(name).node.members().status()
+        self.process(name).node.cluster().status()
     }
 
     pub fn running(&self) -> Vec<String> {
-        let live = self
-            .machines
-            .iter()
-            .filter(|(_, machine)| machine.life.is_some());
-        live.map(|(name, _)| name.clone()).collect()
+        let running_hosts = self.hosts.iter().filter(|(_, host)| host.process.is_some());
+        running_hosts.map(|(name, _)| name.clone()).collect()
     }
 
     /// Runs a future on a node's own runtime, with a bound.
-    pub fn on<T: Debug>(&self, name: &str, future: impl Future<Output = T>) -> T {
-        let done = async { tokio::time::timeout(PATIENCE, future).await };
-        match self.life(name).runtime.block_on(done) {
+    pub fn block_on<T: Debug>(&self, name: &str, future: impl Future<Output = T>) -> T {
+        let bounded = async { tokio::time::timeout(WAIT_TIMEOUT, future).await };
+        match self.process(name).runtime.block_on(bounded) {
             Ok(value) => value,
-            Err(_) => panic!("not done in time on {name}: {}", self.picture()),
+            Err(_) => panic!("not done in time on {name}: {}", self.describe()),
         }
     }
 
     /// Waits until `look` sees what it wants; on time-out shows what was seen last.
-    pub fn wait<T>(&self, what: &str, mut look: impl FnMut(&Self) -> Option<T>) -> T {
-        let begun = Instant::now();
+    pub fn wait<T>(&self, description: &str, mut poll: impl FnMut(&Self) -> Option<T>) -> T {
+        let start = Instant::now();
         loop {
-            if let Some(found) = look(self) {
+            if let Some(found) = poll(self) {
                 return found;
             }
             assert!(
-                begun.elapsed() < PATIENCE,
-                "{what}: not in time\n{}",
-                self.picture()
+                start.elapsed() < WAIT_TIMEOUT,
+                "{description}: not in time\n{}",
+                self.describe()
             );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     /// Everybody's status, for a person who reads a failed test.
-    pub fn picture(&self) -> String {
+    pub fn describe(&self) -> String {
         let running = self.running();
         let lines = running.iter().map(|name| {
-            let health = self.node(name).members().health();
+            let health = self.node(name).cluster().health();
             let reasons: Vec<&str> = health.reasons().collect();
             format!("{name}: not ready: {reasons:?}\n{:#?}\n", self.status(name))
         });
@@ -346,7 +342,7 @@ impl Cluster {
 
     pub fn wait_ready(&self, names: &[&str]) {
         self.wait(&format!("{names:?} ready"), |cluster| {
-            let ready = |name: &&str| cluster.node(name).members().health().ready;
+            let ready = |name: &&str| cluster.node(name).cluster().health().ready;
             names.iter().all(ready).then_some(())
         });
     }
@@ -393,34 +389,39 @@ impl Cluster {
             ttr: Seconds(60),
             body: Bytes::copy_from_slice(body.as_bytes()),
         };
-        self.ask(name, put, |answer| match answer {
-            Answer::Inserted(job) => job.0,
+        self.request_reply(name, put, |reply| match reply {
+            SessionReply::Inserted(job) => job.0,
             other => panic!("expected INSERTED, got {other:?}"),
         })
     }
 
     /// Deletes a job through the named node.
     pub fn delete(&self, name: &str, job: u64) {
-        self.ask(name, Request::Delete(JobId(job)), |answer| match answer {
-            Answer::Deleted => {}
+        self.request_reply(name, Request::Delete(JobId(job)), |reply| match reply {
+            SessionReply::Deleted => {}
             other => panic!("expected DELETED, got {other:?}"),
         });
     }
 
-    fn ask<T>(&self, name: &str, request: Request, hear: impl Fn(&Answer) -> T) -> T {
-        let sink = Arc::new(Heard::default());
+    fn request_reply<T>(
+        &self,
+        name: &str,
+        request: Request,
+        extract: impl Fn(&SessionReply) -> T,
+    ) -> T {
+        let sink = Arc::new(RecordingSink::default());
         let session = self
             .node(name)
             .connect(sink.clone())
-            .unwrap_or_else(|error| panic!("{name}: {error}\n{}", self.picture()));
+            .unwrap_or_else(|error| panic!("{name}: {error}\n{}", self.describe()));
         session.submit(&mut vec![request.into()]);
         self.wait("the answer", |_| {
-            let answers = sink.answers.lock();
-            if answers.is_empty() {
+            let replies = sink.replies.lock();
+            if replies.is_empty() {
                 let closed = *sink.closed.lock();
                 assert!(closed.is_none(), "{name} hung up: {closed:?}");
             }
-            answers.first().map(&hear)
+            replies.first().map(&extract)
         })
     }
 }
@@ -433,17 +434,17 @@ impl Drop for Cluster {
 
 /// A client that remembers what it was told.
 #[derive(Default)]
-pub struct Heard {
-    pub answers: Mutex<Vec<Answer>>,
+pub struct RecordingSink {
+    pub replies: Mutex<Vec<SessionReply>>,
     pub closed: Mutex<Option<CloseReason>>,
 }
 
-impl ReplySink for Heard {
-    fn deliver(&self, answers: &mut Vec<Answer>) {
-        self.answers.lock().append(answers);
+impl ReplySink for RecordingSink {
+    fn deliver(&self, replies: &mut Vec<SessionReply>) {
+        self.replies.lock().append(replies);
     }
 
-    fn close(&self, why: CloseReason) {
-        *self.closed.lock() = Some(why);
+    fn close(&self, reason: CloseReason) {
+        *self.closed.lock() = Some(reason);
     }
 }

@@ -5,19 +5,19 @@ mod cluster;
 mod upgrading;
 
 use tokio_stream::StreamExt as _;
-use trellis_node::membership::{Identity as _, NodeStop};
+use trellis_node::membership::{FatalError, Identity as _};
 use trellis_queue::FEATURE_LEVEL;
 use trellis_rpc::{
-    ClusterId, Identity, Lane, Peers, SharedIdentity,
-    pb::{self, forward_down::Down, forward_end::Reason, forward_up::Up},
+    ChannelKind, ClusterId, Identity, Peers, SharedIdentity,
+    pb::{self, forward_downstream::FromLeader, forward_end::Reason, forward_upstream::ToLeader},
 };
 use trellis_types::NodeId;
 
 use cluster::{Cluster, SHORT_LEASE};
 
 #[test]
-fn a_node_with_no_members_configured_is_a_cluster_at_once_and_keeps_its_data() {
-    let mut cluster = Cluster::of(&["n1"]);
+fn a_single_node_bootstraps_at_once_and_keeps_its_data() {
+    let mut cluster = Cluster::new(&["n1"]);
     cluster.start("n1");
     cluster.wait_ready(&["n1"]);
     let before = cluster.status("n1");
@@ -31,13 +31,20 @@ fn a_node_with_no_members_configured_is_a_cluster_at_once_and_keeps_its_data() {
     let after = cluster.status("n1");
     assert_eq!((after.cluster, after.node), (before.cluster, before.node));
     assert_eq!(after.jobs, 1);
-    assert_ne!(after.origin, before.origin, "a new run");
-    assert_eq!(cluster.put("n1", "another"), 2, "ids go on");
+    assert_ne!(
+        after.origin, before.origin,
+        "the restart opens a new incarnation"
+    );
+    assert_eq!(
+        cluster.put("n1", "another"),
+        2,
+        "job IDs continue after the restart"
+    );
 }
 
 #[test]
-fn three_nodes_form_only_when_all_are_there() {
-    let mut cluster = Cluster::of(&["n1", "n2", "n3"]);
+fn three_nodes_bootstrap_only_when_all_are_running() {
+    let mut cluster = Cluster::new(&["n1", "n2", "n3"]);
     cluster.start("n1");
     cluster.start("n2");
     cluster.wait("n1 waits for n3", |cluster| {
@@ -52,23 +59,28 @@ fn three_nodes_form_only_when_all_are_there() {
             .contains("waiting for n1 to form")
             .then_some(())
     });
-    let members = cluster.node("n1").members().clone();
+    let members = cluster.node("n1").cluster().clone();
     let health = members.health();
     assert!(health.live && health.started && !health.ready, "{health:?}");
-    let refused = cluster.on("n1", members.snapshot_written());
+    let refused = cluster.block_on("n1", members.snapshot_and_wait());
     assert!(
-        refused
-            .is_err_and(|refused| refused.again && refused.why.contains("not part of a cluster")),
+        refused.is_err_and(
+            |refused| refused.retryable && refused.reason.contains("not part of a cluster")
+        ),
         "there is no state to write"
     );
-    assert_eq!(cluster.status("n1").disk, None, "nobody has looked");
+    assert_eq!(
+        cluster.status("n1").disk,
+        None,
+        "the disk has not been measured yet"
+    );
 
     cluster.start("n3");
     cluster.wait_ready(&["n1", "n2", "n3"]);
     let clusters = ["n1", "n2", "n3"].map(|name| cluster.status(name).cluster);
     assert!(clusters[0].is_some() && clusters.iter().all(|cluster| *cluster == clusters[0]));
-    for (turn, name) in (1..).zip(["n2", "n3", "n1"]) {
-        assert_eq!(cluster.put(name, "letter"), turn);
+    for (expected_id, name) in (1..).zip(["n2", "n3", "n1"]) {
+        assert_eq!(cluster.put(name, "letter"), expected_id);
     }
     cluster.wait_equal(&["n1", "n2", "n3"]);
 }
@@ -76,7 +88,7 @@ fn three_nodes_form_only_when_all_are_there() {
 #[test]
 fn a_cluster_survives_the_restart_of_any_and_of_all() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     cluster.put("n1", "first");
@@ -99,17 +111,18 @@ fn a_cluster_survives_the_restart_of_any_and_of_all() {
 }
 
 #[test]
-fn a_started_node_takes_no_part_before_a_majority_has_answered() {
+fn a_node_does_not_participate_before_a_majority_has_responded() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     cluster.kill_all();
 
     cluster.start("n2");
     cluster.wait("n2 names whom it waits for", |cluster| {
-        let why = cluster.status("n2").waits_for?;
-        (why.contains("n1 at") && why.contains("n3 at") && why.contains("refused")).then_some(())
+        let reason = cluster.status("n2").waits_for?;
+        (reason.contains("n1 at") && reason.contains("n3 at") && reason.contains("refused"))
+            .then_some(())
     });
     assert_eq!(cluster.status("n2").role, "stopped");
     assert_eq!(cluster.status("n2").stage, "hello");
@@ -118,9 +131,9 @@ fn a_started_node_takes_no_part_before_a_majority_has_answered() {
 }
 
 #[test]
-fn an_empty_disk_comes_back_under_a_new_id_in_place_of_the_dead_one() {
+fn a_wiped_node_gets_a_new_id_and_replaces_the_dead_voter() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.lease = SHORT_LEASE;
     cluster.start_all();
     cluster.wait_ready(&all);
@@ -133,8 +146,8 @@ fn an_empty_disk_comes_back_under_a_new_id_in_place_of_the_dead_one() {
     cluster.wipe(victim);
     cluster.start(victim);
     cluster.wait_ready(&all);
-    let reborn = cluster.status(victim);
-    assert_ne!(reborn.node, dead);
+    let replacement = cluster.status(victim);
+    assert_ne!(replacement.node, dead);
     let members = cluster.wait_voters(&leader, 3);
     assert!(members.iter().all(|member| member.node != dead));
     cluster.wait_equal(&all);
@@ -143,15 +156,15 @@ fn an_empty_disk_comes_back_under_a_new_id_in_place_of_the_dead_one() {
 
 #[test]
 fn a_cluster_of_one_grows_to_three() {
-    let mut cluster = Cluster::of(&["n1"]);
+    let mut cluster = Cluster::new(&["n1"]);
     cluster.start("n1");
     cluster.wait_ready(&["n1"]);
     cluster.put("n1", "letter");
-    cluster.joining("n2", &["n1"]);
+    cluster.add_joining_host("n2", &["n1"]);
     cluster.start("n2");
     cluster.wait_ready(&["n1", "n2"]);
     // Over a follower.
-    cluster.joining("n3", &["n2"]);
+    cluster.add_joining_host("n3", &["n2"]);
     cluster.start("n3");
     cluster.wait_ready(&["n1", "n2", "n3"]);
     cluster.wait_equal(&["n1", "n2", "n3"]);
@@ -161,25 +174,25 @@ fn a_cluster_of_one_grows_to_three() {
 
 #[test]
 fn member_add_invites_a_node_that_waits() {
-    let mut cluster = Cluster::of(&["n1"]);
+    let mut cluster = Cluster::new(&["n1"]);
     cluster.start("n1");
     cluster.wait_ready(&["n1"]);
     // It waits for a node that never comes.
-    cluster.waiting_for("n2", "absent");
+    cluster.add_waiting_host("n2", "absent");
     let address = cluster.address("n2");
-    let members = cluster.node("n1").members().clone();
-    let absent = cluster.on("n1", members.add(&address));
+    let members = cluster.node("n1").cluster().clone();
+    let absent = cluster.block_on("n1", members.add_member(&address));
     assert!(
-        absent.is_err_and(|refused| refused.again),
-        "nobody is there yet"
+        absent.is_err_and(|refused| refused.retryable),
+        "n2 is not running yet"
     );
     cluster.start("n2");
     cluster.wait("n2 waits", |cluster| {
-        let why = cluster.status("n2").waits_for?;
-        why.contains("waiting for absent to form").then_some(())
+        let reason = cluster.status("n2").waits_for?;
+        reason.contains("waiting for absent to form").then_some(())
     });
     assert_eq!(cluster.status("n1").members.len(), 1);
-    let invited = cluster.on("n1", members.add(&address));
+    let invited = cluster.block_on("n1", members.add_member(&address));
     assert!(invited.is_ok(), "{invited:?}");
     cluster.wait_ready(&["n1", "n2"]);
     cluster.wait("n2 votes", |cluster| {
@@ -190,66 +203,69 @@ fn member_add_invites_a_node_that_waits() {
 }
 
 #[test]
-fn a_removed_node_is_told_so_and_stops() {
+fn a_removed_node_stops() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
     let followers: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
-    let (asked, victim) = (followers[0], followers[1]);
+    let (via, victim) = (followers[0], followers[1]);
 
     // Asked of a follower, which passes it on.
-    let members = cluster.node(asked).members().clone();
-    let refused = cluster.on(asked, members.remove(victim, false));
-    assert!(refused.is_err_and(|refused| refused.why.contains("--force")));
-    let removed = cluster.on(asked, members.remove(victim, true));
+    let members = cluster.node(via).cluster().clone();
+    let refused = cluster.block_on(via, members.remove_member(victim, false));
+    assert!(refused.is_err_and(|refused| refused.reason.contains("--force")));
+    let removed = cluster.block_on(via, members.remove_member(victim, true));
     assert!(removed.is_ok(), "{removed:?}");
 
-    let gone = cluster.node(victim).members().clone();
-    let stop = cluster.on(victim, gone.stopped());
+    let handle = cluster.node(victim).cluster().clone();
+    let error = cluster.block_on(victim, handle.stopped());
     assert!(
-        stop.to_string().contains("removed from the cluster"),
-        "{stop}"
+        error.to_string().contains("removed from the cluster"),
+        "{error}"
     );
     cluster.kill(victim);
     cluster.start(victim);
-    let again = cluster.node(victim).members().clone();
-    let stop = cluster.on(victim, again.stopped());
-    assert!(matches!(stop, NodeStop::Hello(_)), "{stop}");
-    let health = cluster.node(victim).members().health();
-    assert!(health.live && !health.ready, "it may wait for its end");
+    let restarted = cluster.node(victim).cluster().clone();
+    let error = cluster.block_on(victim, restarted.stopped());
+    assert!(matches!(error, FatalError::Hello(_)), "{error}");
+    let health = cluster.node(victim).cluster().health();
+    assert!(
+        health.live && !health.ready,
+        "a removed node stays live until it is stopped"
+    );
 }
 
 #[test]
-fn an_older_copy_of_the_folder_stops_even_if_it_is_tried_again_and_again() {
+fn a_node_with_a_stale_directory_stops_at_every_start() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
-    let copy = cluster.folder("n3").identity.copy();
+    let copy = cluster.dir("n3").identity.copy();
     let older = copy.copy();
     cluster.kill("n3");
     cluster.start("n3");
     cluster.wait_ready(&all);
 
     cluster.kill("n3");
-    cluster.restore("n3", copy);
+    cluster.restore_identity("n3", copy);
     for _ in 0..3 {
         cluster.start("n3");
-        let members = cluster.node("n3").members().clone();
-        let stop = cluster.on("n3", members.stopped());
-        assert!(stop.to_string().contains("outdated copy"), "{stop}");
+        let members = cluster.node("n3").cluster().clone();
+        let error = cluster.block_on("n3", members.stopped());
+        assert!(error.to_string().contains("outdated copy"), "{error}");
         cluster.kill("n3");
     }
 
     // After a restart of all only the run can tell; it does.
     cluster.kill_all();
-    cluster.restore("n3", older);
+    cluster.restore_identity("n3", older);
     cluster.start_all();
-    let members = cluster.node("n3").members().clone();
-    let stop = cluster.on("n3", members.stopped());
-    assert!(stop.to_string().contains("it has run"), "{stop}");
+    let members = cluster.node("n3").cluster().clone();
+    let error = cluster.block_on("n3", members.stopped());
+    assert!(error.to_string().contains("it has run"), "{error}");
     cluster.wait_ready(&["n1", "n2"]);
 }
 
@@ -257,7 +273,7 @@ fn an_older_copy_of_the_folder_stops_even_if_it_is_tried_again_and_again() {
 #[test]
 fn a_disk_that_lost_acknowledged_entries_is_noticed_by_the_others() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     cluster.kill("n3");
@@ -278,16 +294,16 @@ fn a_disk_that_lost_acknowledged_entries_is_noticed_by_the_others() {
     cluster.kill("n3");
     cluster.restore_storage("n3", log, state);
     cluster.start("n3");
-    let members = cluster.node("n3").members().clone();
-    let stop = cluster.on("n3", members.stopped());
-    assert!(stop.to_string().contains("it has log index"), "{stop}");
+    let members = cluster.node("n3").cluster().clone();
+    let error = cluster.block_on("n3", members.stopped());
+    assert!(error.to_string().contains("it has log index"), "{error}");
 }
 
 /// Somebody cloned its machine, or restored a snapshot of it beside it.
 #[test]
-fn a_copy_of_a_node_that_runs_stops_and_nobody_else_notices() {
+fn a_duplicate_of_a_running_node_stops_without_an_election() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     cluster.put("n1", "letter");
@@ -296,30 +312,32 @@ fn a_copy_of_a_node_that_runs_stops_and_nobody_else_notices() {
         let leader = cluster.wait_leader(&all);
         let term = cluster.status(&leader).term;
         let copy = format!("copy of {original}");
-        cluster.copy(original, &copy);
+        cluster.clone_host(original, &copy);
         cluster.start(&copy);
-        let members = cluster.node(&copy).members().clone();
-        let stop = cluster.on(&copy, members.stopped()).to_string();
+        let members = cluster.node(&copy).cluster().clone();
+        let error = cluster.block_on(&copy, members.stopped()).to_string();
         assert!(
-            stop.contains(&cluster.address(original)) && stop.contains("--new-cluster"),
-            "{stop}"
+            error.contains(&cluster.address(original)) && error.contains("--new-cluster"),
+            "{error}"
         );
         cluster.kill(&copy);
         assert_eq!(cluster.status(&leader).term, term, "{original} was copied");
         // Nor does it come back while the original is away: the others know better by its next report.
-        let told = std::time::Instant::now();
+        let copy_seen_at = std::time::Instant::now();
         for other in all.into_iter().filter(|other| *other != original) {
             cluster.wait("a report since then", |cluster| {
                 let mut members = cluster.status(other).members.into_iter();
-                let age = members.find(|it| it.name == original)?.report_age_ms?;
-                (u128::from(age) < told.elapsed().as_millis()).then_some(())
+                let age = members
+                    .find(|member| member.name == original)?
+                    .report_age_ms?;
+                (u128::from(age) < copy_seen_at.elapsed().as_millis()).then_some(())
             });
         }
         cluster.kill(original);
         cluster.start(&copy);
-        let members = cluster.node(&copy).members().clone();
-        let stop = cluster.on(&copy, members.stopped()).to_string();
-        assert!(stop.contains("outdated copy"), "{stop}");
+        let members = cluster.node(&copy).cluster().clone();
+        let error = cluster.block_on(&copy, members.stopped()).to_string();
+        assert!(error.contains("outdated copy"), "{error}");
         cluster.kill(&copy);
         cluster.start(original);
         cluster.wait_ready(&all);
@@ -329,12 +347,12 @@ fn a_copy_of_a_node_that_runs_stops_and_nobody_else_notices() {
 }
 
 #[test]
-fn several_newcomers_at_once_are_taken_in_one_after_the_other() {
-    let mut cluster = Cluster::of(&["n1", "n2", "n3"]);
+fn nodes_that_join_at_the_same_time_all_become_voters() {
+    let mut cluster = Cluster::new(&["n1", "n2", "n3"]);
     cluster.start_all();
     cluster.wait_ready(&["n1", "n2", "n3"]);
-    cluster.joining("n4", &["n1", "n2"]);
-    cluster.joining("n5", &["n3"]);
+    cluster.add_joining_host("n4", &["n1", "n2"]);
+    cluster.add_joining_host("n5", &["n3"]);
     cluster.start("n4");
     cluster.start("n5");
     let all = ["n1", "n2", "n3", "n4", "n5"];
@@ -346,9 +364,9 @@ fn several_newcomers_at_once_are_taken_in_one_after_the_other() {
 
 /// A change that stops half-way is completed by the next leader, whoever dies when.
 #[test]
-fn a_leader_that_dies_while_a_member_is_replaced_changes_nothing_in_the_end() {
+fn a_replacement_completes_after_the_leader_dies() {
     let all = ["n1", "n2", "n3", "n4", "n5"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.lease = SHORT_LEASE;
     cluster.start_all();
     cluster.wait_ready(&all);
@@ -380,10 +398,10 @@ fn a_leader_that_dies_while_a_member_is_replaced_changes_nothing_in_the_end() {
 }
 
 #[test]
-fn a_folder_of_another_cluster_is_refused_with_both_ids() {
+fn a_directory_of_another_cluster_is_refused_with_both_ids() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
-    let mut other = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
+    let mut other = Cluster::new(&all);
     cluster.start_all();
     other.start_all();
     cluster.wait_ready(&all);
@@ -392,48 +410,48 @@ fn a_folder_of_another_cluster_is_refused_with_both_ids() {
     let (ours, theirs) = (ours.unwrap_or_default(), theirs.unwrap_or_default());
     cluster.kill("n3");
     other.kill_all();
-    cluster.swap_folder("n3", &mut other);
+    cluster.swap_dir("n3", &mut other);
     cluster.start("n3");
     cluster.wait("both ids", |cluster| {
-        let why = cluster.status("n3").waits_for?;
-        (why.contains(&ours) && why.contains(&theirs)).then_some(())
+        let reason = cluster.status("n3").waits_for?;
+        (reason.contains(&ours) && reason.contains(&theirs)).then_some(())
     });
     assert_eq!(cluster.status("n3").role, "stopped");
 }
 
 #[test]
-fn a_name_stays_with_its_folder() {
-    let mut cluster = Cluster::of(&["n1"]);
-    let mut other = Cluster::of(&["n2"]);
+fn a_directory_cannot_be_used_under_another_name() {
+    let mut cluster = Cluster::new(&["n1"]);
+    let mut other = Cluster::new(&["n2"]);
     cluster.start("n1");
     cluster.wait_ready(&["n1"]);
     cluster.kill("n1");
-    let identity = cluster.folder("n1").identity.copy();
-    other.restore("n2", identity);
+    let identity = cluster.dir("n1").identity.copy();
+    other.restore_identity("n2", identity);
     let refused = other.try_start("n2").err().map(|error| error.to_string());
     assert!(refused.is_some_and(|text| text.contains("\"n1\"") && text.contains("\"n2\"")));
 }
 
 #[test]
-fn leadership_is_handed_over_on_request_and_by_drain() {
+fn leadership_is_transferred_on_request_and_by_drain() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     let first = cluster.wait_leader(&all);
     let to = all.into_iter().find(|name| *name != first).unwrap_or("n1");
-    let asked = all
+    let via = all
         .into_iter()
         .find(|name| *name != first && *name != to)
         .unwrap_or("n1");
-    let members = cluster.node(asked).members().clone();
-    let moved = cluster.on(asked, members.transfer_leader(Some(to)));
+    let members = cluster.node(via).cluster().clone();
+    let moved = cluster.block_on(via, members.transfer_leader(Some(to)));
     assert!(moved.is_ok(), "{moved:?}");
     assert_eq!(cluster.wait_leader(&all), to);
 
     cluster.put(to, "letter");
-    let members = cluster.node(to).members().clone();
-    cluster.on(to, members.drain());
+    let members = cluster.node(to).cluster().clone();
+    cluster.block_on(to, members.drain());
     let health = members.health();
     assert!(
         health.draining && !health.ready && health.live,
@@ -447,15 +465,15 @@ fn leadership_is_handed_over_on_request_and_by_drain() {
 #[test]
 fn a_leader_is_removed_by_its_successor() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
-    let members = cluster.node(&leader).members().clone();
-    let removed = cluster.on(&leader, members.remove(&leader, true));
+    let members = cluster.node(&leader).cluster().clone();
+    let removed = cluster.block_on(&leader, members.remove_member(&leader, true));
     assert!(removed.is_ok(), "{removed:?}");
-    let stop = cluster.on(&leader, members.stopped());
-    assert!(stop.to_string().contains("removed"), "{stop}");
+    let error = cluster.block_on(&leader, members.stopped());
+    assert!(error.to_string().contains("removed"), "{error}");
     let rest: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
     cluster.wait_leader(&rest);
     cluster.put(rest[0], "letter");
@@ -467,7 +485,7 @@ fn a_leader_is_removed_by_its_successor() {
 #[test]
 fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     let mut gaps = Vec::new();
@@ -476,9 +494,9 @@ fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
         let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
         cluster.put(others[0], "before");
         cluster.kill(&leader);
-        let begun = std::time::Instant::now();
+        let start = std::time::Instant::now();
         cluster.put(others[0], "after");
-        gaps.push(begun.elapsed().as_millis());
+        gaps.push(start.elapsed().as_millis());
         cluster.start(&leader);
         cluster.wait_ready(&all);
     }
@@ -491,29 +509,29 @@ fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
 
 /// Design 10.7.
 #[test]
-fn a_leader_whose_log_stands_still_hands_over_and_does_not_come_back_before_it_moves() {
+fn a_leader_with_a_stalled_log_transfers_leadership() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     let slow = cluster.wait_leader(&all);
     let others: Vec<&str> = all.into_iter().filter(|name| *name != slow).collect();
-    cluster.folder(&slow).log.hold_syncs(true);
+    cluster.dir(&slow).log.hold_syncs(true);
     cluster.put(others[0], "the others are a majority");
     let next = cluster.wait("another leader", |cluster| {
         let leader = cluster.status(others[0]).leader?;
         (leader != slow).then_some(leader)
     });
-    cluster.folder(&slow).log.hold_syncs(false);
+    cluster.dir(&slow).log.hold_syncs(false);
     cluster.put(&next, "letter");
     cluster.wait_equal(&all);
 }
 
 /// What was given to a worker that had gone would count, and everything else of older versions.
 #[test]
-fn a_new_cluster_serves_nobody_before_it_has_its_feature_level() {
+fn a_new_cluster_accepts_no_client_before_it_has_its_feature_level() {
     for all in [&["n1"][..], &["n1", "n2", "n3"]] {
-        let mut cluster = Cluster::of(all);
+        let mut cluster = Cluster::new(all);
         cluster.start_all();
         let level = cluster.wait("a node lets clients in", |cluster| {
             let open = all.iter().map(|name| cluster.status(name));
@@ -525,114 +543,115 @@ fn a_new_cluster_serves_nobody_before_it_has_its_feature_level() {
 }
 
 #[test]
-fn the_cluster_goes_on_without_the_one_whose_disk_is_short() {
+fn the_cluster_continues_without_a_node_that_is_low_on_disk() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
-    let short = cluster.wait_leader(&all);
-    let others: Vec<&str> = all.into_iter().filter(|name| *name != short).collect();
-    cluster.folder(&short).disk.set_free(1 << 20);
+    let low = cluster.wait_leader(&all);
+    let others: Vec<&str> = all.into_iter().filter(|name| *name != low).collect();
+    cluster.dir(&low).disk.set_free(1 << 20);
     cluster.wait("it is left out, and leads no more", |cluster| {
-        let status = cluster.status(&short);
+        let status = cluster.status(&low);
         let leader = cluster.status(others[0]).leader?;
-        (status.left_out && !status.ready && leader != short).then_some(())
+        (status.left_out && !status.ready && leader != low).then_some(())
     });
     cluster.put(others[0], "the others are a majority");
     cluster.wait("the others say who is short", |cluster| {
         let status = cluster.status(others[0]);
-        (!status.puts_refused && status.short_of_disk == [short.as_str()]).then_some(())
+        (!status.puts_refused && status.short_of_disk == [low.as_str()]).then_some(())
     });
 
-    cluster.folder(&short).disk.set_free(1 << 39);
+    cluster.dir(&low).disk.set_free(1 << 39);
     cluster.wait_ready(&all);
     cluster.wait_equal(&all);
 }
 
 #[test]
-fn puts_are_refused_while_those_with_room_are_no_majority() {
+fn puts_are_refused_while_no_majority_has_space() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     let job = cluster.put("n1", "before");
     for name in ["n2", "n3"] {
-        cluster.folder(name).disk.set_free(1 << 20);
+        cluster.dir(name).disk.set_free(1 << 20);
     }
     cluster.wait(
         "puts are refused everywhere, and it is said why",
         |cluster| {
-            let why = |name| cluster.status(name).puts_refused_for;
-            let told = |name| why(name).is_some_and(|why| why.contains("n2, n3"));
-            all.into_iter().all(told).then_some(())
+            let refusal = |name| cluster.status(name).puts_refused_for;
+            let names_both = |name| refusal(name).is_some_and(|refusal| refusal.contains("n2, n3"));
+            all.into_iter().all(names_both).then_some(())
         },
     );
     cluster.wait_ready(&all);
     cluster.delete("n2", job);
     cluster.wait("n2 compacts", |cluster| {
-        (cluster.folder("n2").disk.compactions() > 0).then_some(())
+        (cluster.dir("n2").disk.compactions() > 0).then_some(())
     });
-    cluster.folder("n3").disk.set_free(1 << 39);
+    cluster.dir("n3").disk.set_free(1 << 39);
     cluster.wait("puts are taken again everywhere, without n2", |cluster| {
-        let taken = |name| !cluster.status(name).puts_refused;
-        (all.into_iter().all(taken) && cluster.status("n2").left_out).then_some(())
+        let accepts_puts = |name| !cluster.status(name).puts_refused;
+        (all.into_iter().all(accepts_puts) && cluster.status("n2").left_out).then_some(())
     });
     cluster.put("n3", "after");
 }
 
 #[test]
-fn a_node_that_was_bound_in_vain_can_be_unbound_and_forms_a_cluster() {
+fn a_node_bound_to_an_abandoned_cluster_bootstraps_after_unbind() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     // Who began a first attempt has lost its folder since.
-    let in_vain = ClusterId(7);
-    let bound = cluster.folder("n2").identity.bind(in_vain);
+    let abandoned = ClusterId(7);
+    let bound = cluster.dir("n2").identity.bind(abandoned);
     assert!(bound.is_ok(), "{bound:?}");
     cluster.start_all();
     cluster.wait("n1 names who is in the way", |cluster| {
-        let why = cluster.status("n1").waits_for?;
-        (why.contains("n2 is bound to cluster") && why.contains("member unbind")).then_some(())
+        let reason = cluster.status("n1").waits_for?;
+        (reason.contains("n2 is bound to cluster") && reason.contains("member unbind"))
+            .then_some(())
     });
     cluster.wait("n2 takes part", |cluster| {
         (cluster.status("n2").stage == "hello").then_some(())
     });
 
     // It has asked others in the name of that cluster, so it starts afresh.
-    let members = cluster.node("n2").members().clone();
-    let unbound = cluster.on("n2", members.unbind());
+    let members = cluster.node("n2").cluster().clone();
+    let unbound = cluster.block_on("n2", members.unbind());
     assert!(unbound.is_ok(), "{unbound:?}");
-    let stop = cluster.on("n2", members.stopped());
-    assert!(matches!(stop, NodeStop::Unbound), "{stop}");
+    let error = cluster.block_on("n2", members.stopped());
+    assert!(matches!(error, FatalError::Unbound), "{error}");
     cluster.kill("n2");
     cluster.start("n2");
 
     cluster.wait_ready(&all);
     let clusters = all.map(|name| cluster.status(name).cluster);
     assert!(clusters.iter().all(|cluster| *cluster == clusters[0]));
-    assert_ne!(clusters[0], Some(in_vain.to_string()), "another cluster");
+    assert_ne!(clusters[0], Some(abandoned.to_string()), "another cluster");
 }
 
 #[test]
-fn only_a_bound_node_without_a_cluster_can_be_unbound() {
-    let mut cluster = Cluster::of(&["n1", "n2", "n3"]);
+fn only_a_bound_node_without_a_log_can_be_unbound() {
+    let mut cluster = Cluster::new(&["n1", "n2", "n3"]);
     cluster.start("n2");
-    let members = cluster.node("n2").members().clone();
-    let refused = cluster.on("n2", members.unbind());
-    assert!(refused.is_err_and(|refused| refused.why.contains("not bound")));
-    let mut single = Cluster::of(&["n1"]);
+    let members = cluster.node("n2").cluster().clone();
+    let refused = cluster.block_on("n2", members.unbind());
+    assert!(refused.is_err_and(|refused| refused.reason.contains("not bound")));
+    let mut single = Cluster::new(&["n1"]);
     single.start("n1");
     single.wait_ready(&["n1"]);
-    let members = single.node("n1").members().clone();
-    let refused = single.on("n1", members.unbind());
-    assert!(refused.is_err_and(|refused| refused.why.contains("member of cluster")));
+    let members = single.node("n1").cluster().clone();
+    let refused = single.block_on("n1", members.unbind());
+    assert!(refused.is_err_and(|refused| refused.reason.contains("member of cluster")));
 }
 
 /// A node speaks for its own origins only: what another one sends under its name would make a hole
 /// in its batches, or fill one.
 #[test]
-fn batches_are_taken_from_the_node_whose_origin_it_is() {
+fn a_node_can_open_a_forward_stream_only_for_its_own_incarnation() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
@@ -643,58 +662,69 @@ fn batches_are_taken_from_the_node_whose_origin_it_is() {
     };
     let status = cluster.status(&leader);
     let cluster_id = status.cluster.as_deref().and_then(ClusterId::parse);
-    let liar = Peers::new(SharedIdentity::new(Identity {
+    let client = Peers::new(SharedIdentity::new(Identity {
         cluster: cluster_id.unwrap_or_else(|| panic!("{status:?}")),
         node: id(others[0]),
     }));
-    let open = |node: NodeId| pb::ForwardUp {
-        up: Some(Up::Open(pb::ForwardOpen {
-            origin: Some(pb::Origin {
+    let open = |node: NodeId| pb::ForwardUpstream {
+        to_leader: Some(ToLeader::Open(pb::ForwardOpen {
+            incarnation: Some(pb::IncarnationId {
                 node: node.0,
-                run: 1_000,
+                epoch: 1_000,
             }),
             term: status.term,
         })),
     };
-    let first_answer = |node: NodeId| {
-        cluster.on(&leader, async {
-            let up = tokio_stream::once(open(node)).chain(tokio_stream::pending());
-            let mut peer = liar
-                .peer(id(&leader), &cluster.address(&leader), Lane::Forward)
+    let first_response = |node: NodeId| {
+        cluster.block_on(&leader, async {
+            let upstream = tokio_stream::once(open(node)).chain(tokio_stream::pending());
+            let mut peer = client
+                .peer_client(id(&leader), &cluster.address(&leader), ChannelKind::Forward)
                 .unwrap_or_else(|status| panic!("{status}"));
-            let down = peer.forward(up).await;
-            let mut down = down
+            let downstream = peer.forward(upstream).await;
+            let mut downstream = downstream
                 .unwrap_or_else(|status| panic!("{status}"))
                 .into_inner();
-            let answer = down.message().await;
-            answer.unwrap_or_else(|status| panic!("{status}"))
+            let response = downstream.message().await;
+            response.unwrap_or_else(|status| panic!("{status}"))
         })
     };
-    let refused = first_answer(id(others[1])).and_then(|answer| answer.down);
-    let doubt = matches!(&refused, Some(Down::End(end)) if end.reason == i32::from(Reason::Doubt));
-    assert!(doubt, "{refused:?}");
-    let taken = first_answer(id(others[0])).and_then(|answer| answer.down);
-    assert!(matches!(taken, Some(Down::Ping(_))), "{taken:?}");
+    let refused = first_response(id(others[1])).and_then(|response| response.from_leader);
+    let is_reset =
+        matches!(&refused, Some(FromLeader::End(end)) if end.reason == i32::from(Reason::Reset));
+    assert!(is_reset, "{refused:?}");
+    let accepted = first_response(id(others[0])).and_then(|response| response.from_leader);
+    assert!(
+        matches!(accepted, Some(FromLeader::Ping(_))),
+        "{accepted:?}"
+    );
 }
 
 /// A load balancer that believes a node whose clients are told errors sends more of them there.
 #[test]
 fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.lease = SHORT_LEASE;
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
     let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
-    let known = |name: &str| {
+    let members_with_lag = |name: &str| {
         let members = cluster.status(name).members.into_iter();
         members
             .filter(|member| member.lag.is_some())
             .collect::<Vec<_>>()
     };
-    assert_eq!(known(&leader).len(), 3, "the leader knows who lags");
-    assert!(known(others[0]).is_empty(), "nobody else does");
+    assert_eq!(
+        members_with_lag(&leader).len(),
+        3,
+        "the leader reports the lag of every member"
+    );
+    assert!(
+        members_with_lag(others[0]).is_empty(),
+        "a follower reports no lag"
+    );
     let status = cluster.status(others[0]);
     assert!(status.ready && status.not_ready.is_empty(), "{status:?}");
 
@@ -703,8 +733,8 @@ fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
     }
     cluster.wait("it is not ready, and says why", |cluster| {
         let status = cluster.status(&leader);
-        let why = status.not_ready.join("; ");
-        (!status.ready && !status.leads && why.contains("waiting for the cluster")).then_some(())
+        let reason = status.not_ready.join("; ");
+        (!status.ready && !status.leads && reason.contains("waiting for the cluster")).then_some(())
     });
     cluster.wait("who is silent is not said to be sound", |cluster| {
         let members = cluster.status(&leader).members;
@@ -715,52 +745,52 @@ fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
 
 /// What `status` and a refused change say of members that are gone.
 #[test]
-fn whoever_asks_for_an_absent_member_is_told_why_it_is_absent() {
+fn status_and_errors_say_why_a_member_is_unreachable() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::of(&all);
+    let mut cluster = Cluster::new(&all);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
     let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
-    let (asked, victim) = (others[0], others[1]);
-    let why = |cluster: &Cluster, asked: &str, of: &str| {
-        let members = cluster.status(asked).members.into_iter();
+    let (via, victim) = (others[0], others[1]);
+    let why_absent = |cluster: &Cluster, via: &str, member_name: &str| {
+        let members = cluster.status(via).members.into_iter();
         members
-            .filter(|member| member.name == of)
+            .filter(|member| member.name == member_name)
             .find_map(|member| member.why_absent)
     };
     cluster.kill(victim);
-    for asked in [asked, &leader] {
+    for via in [via, &leader] {
         cluster.wait("the reason is known", |cluster| {
-            why(cluster, asked, victim)?
+            why_absent(cluster, via, victim)?
                 .contains("no process is listening")
                 .then_some(())
         });
     }
 
     // Somebody else's program has its port: the admin port, say.
-    let other = std::net::TcpListener::bind(cluster.address(victim)).expect("it is free");
+    let listener = std::net::TcpListener::bind(cluster.address(victim)).expect("the port is free");
     std::thread::spawn(move || {
         use std::io::{Read as _, Write as _};
-        for mut client in other.incoming().flatten() {
+        for mut client in listener.incoming().flatten() {
             let _ = client.read(&mut [0; 1024]);
             let _ = client.write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n");
         }
     });
     cluster.wait("that is told apart", |cluster| {
-        why(cluster, asked, victim)?
+        why_absent(cluster, via, victim)?
             .contains("not a Trellis peer port")
             .then_some(())
     });
-    let members = cluster.node(asked).members().clone();
-    let invited = cluster.on(asked, members.add(&cluster.address(victim)));
-    let refused = invited.expect_err("nobody to invite").why;
+    let members = cluster.node(via).cluster().clone();
+    let invited = cluster.block_on(via, members.add_member(&cluster.address(victim)));
+    let refused = invited.expect_err("there is no node to invite").reason;
     assert!(refused.contains("expected its peer address"), "{refused}");
 
     cluster.kill(&leader);
     cluster.wait("advice names who is missing", |cluster| {
-        let moved = cluster.on(asked, members.transfer_leader(None));
-        let refused = moved.expect_err("nobody leads").why;
+        let moved = cluster.block_on(via, members.transfer_leader(None));
+        let refused = moved.expect_err("there is no leader").reason;
         let names =
             refused.contains(&format!("{leader} at")) && refused.contains(&format!("{victim} at"));
         (names && refused.contains("no majority")).then_some(())

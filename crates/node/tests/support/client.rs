@@ -3,108 +3,111 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
-use trellis_node::{Answer, Call, CloseReason, Core, ReplySink, Session};
+use trellis_node::{CloseReason, DataPlane, ReplySink, Session, SessionReply, SessionRequest};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::Request;
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
 #[derive(Default)]
-struct Heard {
-    words: Mutex<Vec<String>>,
-    bell: Notify,
+struct Inbox {
+    replies: Mutex<Vec<String>>,
+    wakeup: Notify,
 }
 
-struct Ear(Arc<Heard>);
+struct InboxSink(Arc<Inbox>);
 
-impl ReplySink for Ear {
-    fn deliver(&self, answers: &mut Vec<Answer>) {
+impl ReplySink for InboxSink {
+    fn deliver(&self, replies: &mut Vec<SessionReply>) {
         self.0
-            .words
+            .replies
             .lock()
-            .extend(answers.drain(..).map(|answer| text(&answer)));
-        self.0.bell.notify_one();
+            .extend(replies.drain(..).map(|reply| format_reply(&reply)));
+        self.0.wakeup.notify_one();
     }
 
-    fn close(&self, why: CloseReason) {
-        self.0.words.lock().push(format!("closed: {why:?}"));
-        self.0.bell.notify_one();
+    fn close(&self, reason: CloseReason) {
+        self.0.replies.lock().push(format!("closed: {reason:?}"));
+        self.0.wakeup.notify_one();
     }
 }
 
-fn text(answer: &Answer) -> String {
-    let read = |body: &trellis_node::Owed| {
+fn format_reply(reply: &SessionReply) -> String {
+    let read = |body: &trellis_node::PinnedBody| {
         let body = body.read().expect("a body");
         String::from_utf8_lossy(&body).into_owned()
     };
-    match answer {
-        Answer::Inserted(job) => format!("inserted {job}"),
-        Answer::Reserved { job, body } => format!("reserved {job} {}", read(body)),
-        Answer::Found { job, body } => format!("found {job} {}", read(body)),
-        Answer::Using(tube) => format!("using {tube}"),
-        Answer::Watching(count) => format!("watching {count}"),
+    match reply {
+        SessionReply::Inserted(job) => format!("inserted {job}"),
+        SessionReply::Reserved { job, body } => format!("reserved {job} {}", read(body)),
+        SessionReply::Found { job, body } => format!("found {job} {}", read(body)),
+        SessionReply::Using(tube) => format!("using {tube}"),
+        SessionReply::Watching(count) => format!("watching {count}"),
         other => format!("{other:?}"),
     }
 }
 
 pub struct Client {
     pub session: Session,
-    heard: Arc<Heard>,
+    inbox: Arc<Inbox>,
 }
 
 impl Client {
-    pub fn of(core: &Core) -> Self {
-        let heard = Arc::new(Heard::default());
-        let session = core.connect(Arc::new(Ear(heard.clone())));
+    pub fn connect(data_plane: &DataPlane) -> Self {
+        let inbox = Arc::new(Inbox::default());
+        let session = data_plane.connect(Arc::new(InboxSink(inbox.clone())));
         let session = session.expect("a session");
-        Self { session, heard }
+        Self { session, inbox }
     }
 
-    pub fn say(&self, requests: impl IntoIterator<Item = Request>) {
-        let mut calls = requests.into_iter().map(Call::Request).collect();
-        self.session.submit(&mut calls);
+    pub fn send(&self, requests: impl IntoIterator<Item = Request>) {
+        let mut batch = requests
+            .into_iter()
+            .map(SessionRequest::Beanstalk)
+            .collect();
+        self.session.submit(&mut batch);
     }
 
     /// The next `count` words that it hears.
-    pub async fn hears_next(&self, count: usize) -> Vec<String> {
-        let end = Instant::now() + PATIENCE;
+    pub async fn receive_many(&self, count: usize) -> Vec<String> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             {
-                let mut words = self.heard.words.lock();
-                if words.len() >= count {
-                    return words.drain(..count).collect();
+                let mut replies = self.inbox.replies.lock();
+                if replies.len() >= count {
+                    return replies.drain(..count).collect();
                 }
             }
-            let bell = self.heard.bell.notified();
-            if tokio::time::timeout_at(end, bell).await.is_err() {
+            let wakeup = self.inbox.wakeup.notified();
+            if tokio::time::timeout_at(deadline, wakeup).await.is_err() {
                 panic!(
-                    "{count} words wanted; last heard: {:?}",
-                    self.heard.words.lock()
+                    "expected {count} replies; received: {:?}",
+                    self.inbox.replies.lock()
                 );
             }
         }
     }
 
-    pub async fn hears(&self) -> String {
-        self.hears_next(1).await.remove(0)
+    pub async fn receive(&self) -> String {
+        self.receive_many(1).await.remove(0)
     }
 
     /// What it has heard and nobody asked for.
-    pub fn heard(&self) -> Vec<String> {
-        self.heard.words.lock().clone()
+    pub fn unread_replies(&self) -> Vec<String> {
+        self.inbox.replies.lock().clone()
     }
 
-    pub async fn asks(&self, request: Request) -> String {
-        self.say([request]);
-        self.hears().await
+    pub async fn call(&self, request: Request) -> String {
+        self.send([request]);
+        self.receive().await
     }
 }
 
 pub fn put(body: impl Into<Bytes>) -> Request {
-    put_for(body, 0, 60)
+    put_with(body, 0, 60)
 }
 
-pub fn put_for(body: impl Into<Bytes>, delay: u32, ttr: u32) -> Request {
+pub fn put_with(body: impl Into<Bytes>, delay: u32, ttr: u32) -> Request {
     Request::Put {
         priority: Priority(0),
         delay: Seconds(delay),
@@ -121,5 +124,5 @@ pub fn delete(job: u64) -> Request {
 }
 
 pub fn tube(name: &str) -> TubeName {
-    TubeName::parse(name.as_bytes()).expect("a tube's name")
+    TubeName::parse(name.as_bytes()).expect("a valid tube name")
 }

@@ -22,42 +22,44 @@ use std::{
 use tokio::time::{Instant, sleep};
 use trellis_consensus::{
     Consensus, ConsensusSettings, Member, StateStore,
-    memory::{LocalNetwork, MemoryLog, MemoryState},
+    testing::{LocalNetwork, MemoryLog, MemoryState},
 };
-use trellis_node::{Core, CoreParts, DoorState, NodeSettings};
+use trellis_node::{DataPlane, DataPlaneParts, NodeSettings, ServingState};
 use trellis_queue::Machine;
-use trellis_types::{NodeId, Run};
+use trellis_types::{Epoch, NodeId};
 
 #[allow(unused_imports, reason = "every story uses some of the words")]
-pub use client::{Client, POLL, RESERVE, delete, put, put_for, tube};
-use wires::Wires;
+pub use client::{Client, POLL, RESERVE, delete, put, put_with, tube};
+use wires::FakePeers;
 
 /// Nothing in a test takes longer, however busy the machine is.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until `look` finds what it looks for; tells what it saw last when patience ends.
-pub async fn eventually<T>(what: &str, mut look: impl FnMut() -> Result<T, String>) -> T {
-    let end = Instant::now() + PATIENCE;
+pub async fn eventually<T>(description: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        match look() {
+        match check() {
             Ok(found) => return found,
-            Err(seen) if Instant::now() > end => panic!("no {what}; last seen: {seen}"),
+            Err(last_state) if Instant::now() > deadline => {
+                panic!("no {description}; last seen: {last_state}")
+            }
             Err(_) => sleep(Duration::from_millis(5)).await,
         }
     }
 }
 
 pub struct TestNode {
-    pub core: Core,
+    pub data_plane: DataPlane,
     pub consensus: Consensus,
     pub log: MemoryLog,
     state: MemoryState,
-    runs: Arc<AtomicU64>,
+    epoch_counter: Arc<AtomicU64>,
 }
 
 pub struct Cluster {
     pub raft: LocalNetwork,
-    pub wires: Wires,
+    pub peers: FakePeers,
     pub nodes: BTreeMap<u64, TestNode>,
     settings: NodeSettings,
 }
@@ -72,25 +74,25 @@ pub fn member(id: u64) -> Member {
 
 impl Cluster {
     /// Nodes 1 to `count`, formed, running, and open for clients.
-    pub async fn of(count: u64) -> Self {
-        Self::with(count, NodeSettings::default()).await
+    pub async fn new(count: u64) -> Self {
+        Self::with_settings(count, NodeSettings::default()).await
     }
 
-    pub async fn with(count: u64, settings: NodeSettings) -> Self {
+    pub async fn with_settings(count: u64, settings: NodeSettings) -> Self {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_test_writer()
             .try_init();
         let mut cluster = Self {
             raft: LocalNetwork::new(),
-            wires: Wires::default(),
+            peers: FakePeers::default(),
             nodes: BTreeMap::new(),
             settings,
         };
         for id in 1..=count {
-            let runs = Arc::new(AtomicU64::new(0));
+            let epoch_counter = Arc::new(AtomicU64::new(0));
             cluster
-                .start(id, MemoryLog::new(), MemoryState::new(), runs)
+                .start_node(id, MemoryLog::new(), MemoryState::new(), epoch_counter)
                 .await;
         }
         cluster
@@ -100,45 +102,51 @@ impl Cluster {
             .await
             .expect("an empty log");
         for id in 1..=count {
-            cluster.opens(id).await;
+            cluster.wait_until_serving(id).await;
         }
         cluster
     }
 
-    async fn start(&mut self, id: u64, log: MemoryLog, state: MemoryState, runs: Arc<AtomicU64>) {
-        let me = NodeId(id);
-        let core = Core::new(me, self.settings.clone(), state.bodies());
+    async fn start_node(
+        &mut self,
+        id: u64,
+        log: MemoryLog,
+        state: MemoryState,
+        epoch_counter: Arc<AtomicU64>,
+    ) {
+        let node_id = NodeId(id);
+        let data_plane = DataPlane::new(node_id, self.settings.clone(), state.bodies());
         let consensus = Consensus::build(
             ConsensusSettings::default(),
-            me,
+            node_id,
             log.clone(),
             Arc::new(state.clone()),
-            self.raft.transport(me),
-            Box::new(core.listener()),
+            self.raft.transport(node_id),
+            Box::new(data_plane.apply_observer()),
         )
         .await
-        .expect("a sound log and state");
-        consensus.tell_time_with({
-            let core = core.clone();
-            Arc::new(move || core.clock_report())
+        .expect("the log and state are valid");
+        consensus.set_clock_source({
+            let data_plane = data_plane.clone();
+            Arc::new(move || data_plane.clock_report())
         });
         consensus.run();
-        self.raft.attach(me, consensus.front());
-        self.wires.attach(me, core.clone());
-        let counter = runs.clone();
-        core.start(CoreParts {
+        self.raft.attach(node_id, consensus.inbound());
+        self.peers.attach(node_id, data_plane.clone());
+        let counter = epoch_counter.clone();
+        data_plane.start(DataPlaneParts {
             consensus: consensus.clone(),
-            peers: Arc::new(self.wires.of(me)),
-            next_run: Arc::new(move || {
-                Ok::<_, io::Error>(Run(counter.fetch_add(1, Ordering::SeqCst) + 1))
+            peers: Arc::new(self.peers.endpoint(node_id)),
+            next_epoch: Arc::new(move || {
+                Ok::<_, io::Error>(Epoch(counter.fetch_add(1, Ordering::SeqCst) + 1))
             }),
         });
         let node = TestNode {
-            core,
+            data_plane,
             consensus,
             log,
             state,
-            runs,
+            epoch_counter,
         };
         self.nodes.insert(id, node);
     }
@@ -148,22 +156,24 @@ impl Cluster {
     }
 
     /// The node serves clients.
-    pub async fn opens(&self, id: u64) {
-        let doors = self.node(id).core.doors();
-        eventually("open doors", || match &*doors.borrow() {
-            DoorState::Open { .. } => Ok(()),
-            closed @ DoorState::Closed { .. } => {
+    pub async fn wait_until_serving(&self, id: u64) {
+        let state = self.node(id).data_plane.serving_state();
+        eventually("open doors", || match &*state.borrow() {
+            ServingState::Open { .. } => Ok(()),
+            closed @ ServingState::Closed { .. } => {
                 Err(format!("node {id} {closed:?}; roles {:?}", self.roles()))
             }
         })
         .await;
     }
 
-    pub async fn closes(&self, id: u64) {
-        let doors = self.node(id).core.doors();
-        eventually("closed doors", || match &*doors.borrow() {
-            DoorState::Open { .. } => Err(format!("node {id} is open; roles {:?}", self.roles())),
-            DoorState::Closed { .. } => Ok(()),
+    pub async fn wait_until_closed(&self, id: u64) {
+        let state = self.node(id).data_plane.serving_state();
+        eventually("closed doors", || match &*state.borrow() {
+            ServingState::Open { .. } => {
+                Err(format!("node {id} is open; roles {:?}", self.roles()))
+            }
+            ServingState::Closed { .. } => Ok(()),
         })
         .await;
     }
@@ -180,12 +190,12 @@ impl Cluster {
         self.leader_other_than(0).await
     }
 
-    pub async fn leader_other_than(&self, not: u64) -> u64 {
+    pub async fn leader_other_than(&self, excluded: u64) -> u64 {
         eventually("leader", || {
             self.nodes
                 .iter()
-                .filter(|(id, _)| **id != not)
-                .filter_map(|(id, node)| Some((node.consensus.role().borrow().leads()?, *id)))
+                .filter(|(id, _)| **id != excluded)
+                .filter_map(|(id, node)| Some((node.consensus.role().borrow().leader_term()?, *id)))
                 .max()
                 .filter(|(_, id)| {
                     let age = self.node(*id).consensus.quorum_ack_age();
@@ -210,51 +220,51 @@ impl Cluster {
     /// The process of a node is gone.
     pub async fn kill(&mut self, id: u64) -> TestNode {
         self.raft.detach(NodeId(id));
-        self.wires.detach(NodeId(id));
+        self.peers.detach(NodeId(id));
         let node = self.nodes.remove(&id).expect("a node");
-        node.core.shutdown().await;
+        node.data_plane.shutdown().await;
         node.consensus.shutdown().await;
         node
     }
 
     /// It comes back with what its disk had.
-    pub async fn revive(&mut self, id: u64, dead: TestNode) {
-        self.start(id, dead.log.crash(), dead.state.crash(), dead.runs)
+    pub async fn restart(&mut self, id: u64, dead: TestNode) {
+        self.start_node(id, dead.log.crash(), dead.state.crash(), dead.epoch_counter)
             .await;
     }
 
     /// Nothing gets to or from `id`.
     pub fn isolate(&self, id: u64) {
         self.raft.isolate(NodeId(id));
-        self.wires.isolate(NodeId(id));
+        self.peers.isolate(NodeId(id));
     }
 
     /// Nothing gets from one to the other.
     pub fn cut(&self, from: u64, to: u64) {
         self.raft.cut(NodeId(from), NodeId(to));
-        self.wires.cut(NodeId(from), NodeId(to));
+        self.peers.cut(NodeId(from), NodeId(to));
     }
 
     /// Nobody reaches anybody.
-    pub fn freeze(&self) {
+    pub fn isolate_all(&self) {
         for id in self.nodes.keys() {
             self.isolate(*id);
         }
     }
 
-    pub fn mend(&self) {
-        self.raft.mend();
-        self.wires.mend();
+    pub fn heal(&self) {
+        self.raft.heal();
+        self.peers.heal();
     }
 
-    pub fn look<R>(&self, id: u64, look: impl FnOnce(&Machine) -> R) -> R {
-        self.node(id).consensus.with_machine(look)
+    pub fn with_machine<R>(&self, id: u64, read: impl FnOnce(&Machine) -> R) -> R {
+        self.node(id).consensus.with_machine(read)
     }
 
     /// All nodes hold the same state.
-    pub async fn agree(&self) {
+    pub async fn wait_for_convergence(&self) {
         eventually("agreement", || {
-            let seen: Vec<_> = self
+            let states: Vec<_> = self
                 .nodes
                 .values()
                 .map(|node| {
@@ -262,20 +272,20 @@ impl Cluster {
                     (*node.consensus.applied().borrow(), digest)
                 })
                 .collect();
-            match seen.windows(2).all(|pair| pair[0] == pair[1]) {
+            match states.windows(2).all(|pair| pair[0] == pair[1]) {
                 true => Ok(()),
-                false => Err(format!("(applied, digest): {seen:?}")),
+                false => Err(format!("(applied, digest): {states:?}")),
             }
         })
         .await;
     }
 
     pub fn client(&self, id: u64) -> Client {
-        Client::of(&self.node(id).core)
+        Client::connect(&self.node(id).data_plane)
     }
 
-    pub async fn end(&mut self) {
-        self.mend();
+    pub async fn shutdown(&mut self) {
+        self.heal();
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.kill(id).await;
         }

@@ -8,55 +8,55 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use trellis_node::{Core, PeerCalls};
+use trellis_node::{DataPlane, PeerCalls};
 use trellis_rpc::pb;
 use trellis_types::NodeId;
 
 /// The wires between cores, as consensus has its own for Raft.
 #[derive(Clone, Default)]
-pub struct Wires(Arc<Inner>);
+pub struct FakePeers(Arc<FakePeersState>);
 
-struct Inner {
-    cores: Mutex<BTreeMap<NodeId, Core>>,
+struct FakePeersState {
+    data_planes: Mutex<BTreeMap<NodeId, DataPlane>>,
     /// From whom to whom nothing gets; and how often somebody was detached.
     cuts: watch::Sender<HashSet<(NodeId, NodeId)>>,
-    gone: watch::Sender<HashSet<NodeId>>,
+    detached: watch::Sender<HashSet<NodeId>>,
 }
 
-impl Default for Inner {
+impl Default for FakePeersState {
     fn default() -> Self {
         Self {
-            cores: Mutex::default(),
+            data_planes: Mutex::default(),
             cuts: watch::Sender::new(HashSet::new()),
-            gone: watch::Sender::new(HashSet::new()),
+            detached: watch::Sender::new(HashSet::new()),
         }
     }
 }
 
-impl Wires {
-    pub fn attach(&self, node: NodeId, core: Core) {
-        self.0.cores.lock().insert(node, core);
-        self.0.gone.send_modify(|gone| {
-            gone.remove(&node);
+impl FakePeers {
+    pub fn attach(&self, node: NodeId, data_plane: DataPlane) {
+        self.0.data_planes.lock().insert(node, data_plane);
+        self.0.detached.send_modify(|detached| {
+            detached.remove(&node);
         });
     }
 
     pub fn detach(&self, node: NodeId) {
-        self.0.cores.lock().remove(&node);
-        self.0.gone.send_modify(|gone| {
-            gone.insert(node);
+        self.0.data_planes.lock().remove(&node);
+        self.0.detached.send_modify(|detached| {
+            detached.insert(node);
         });
     }
 
-    pub fn of(&self, from: NodeId) -> Wire {
-        Wire {
-            wires: self.clone(),
+    pub fn endpoint(&self, from: NodeId) -> PeerEndpoint {
+        PeerEndpoint {
+            peers: self.clone(),
             from,
         }
     }
 
     pub fn isolate(&self, node: NodeId) {
-        let others: Vec<_> = self.0.cores.lock().keys().copied().collect();
+        let others: Vec<_> = self.0.data_planes.lock().keys().copied().collect();
         self.0.cuts.send_modify(|cuts| {
             for other in others.into_iter().filter(|other| *other != node) {
                 cuts.insert((node, other));
@@ -71,55 +71,55 @@ impl Wires {
         });
     }
 
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         self.0.cuts.send_modify(HashSet::clear);
     }
 
-    async fn passes(&self, from: NodeId, to: NodeId) {
+    async fn wait_until_reachable(&self, from: NodeId, to: NodeId) {
         let mut cuts = self.0.cuts.subscribe();
         let _ = cuts.wait_for(|cuts| !cuts.contains(&(from, to))).await;
     }
 
-    async fn is_gone(&self, node: NodeId) {
-        let mut gone = self.0.gone.subscribe();
-        let _ = gone.wait_for(|gone| gone.contains(&node)).await;
+    async fn wait_until_detached(&self, node: NodeId) {
+        let mut detached = self.0.detached.subscribe();
+        let _ = detached.wait_for(|detached| detached.contains(&node)).await;
     }
 
-    fn core(&self, node: NodeId) -> Result<Core, Status> {
-        let core = self.0.cores.lock().get(&node).cloned();
-        core.ok_or_else(|| Status::unavailable("connection refused"))
+    fn data_plane(&self, node: NodeId) -> Result<DataPlane, Status> {
+        let data_plane = self.0.data_planes.lock().get(&node).cloned();
+        data_plane.ok_or_else(|| Status::unavailable("connection refused"))
     }
 }
 
 /// One node's end of the wires.
 #[derive(Clone)]
-pub struct Wire {
-    wires: Wires,
+pub struct PeerEndpoint {
+    peers: FakePeers,
     from: NodeId,
 }
 
-impl Wire {
+impl PeerEndpoint {
     /// Carries messages while both ends live and the cable is whole.
-    fn carry<T: Send + 'static>(
+    fn relay<T: Send + 'static>(
         &self,
         from: NodeId,
         to: NodeId,
         mut messages: BoxStream<'static, T>,
     ) -> mpsc::Receiver<T> {
         let (sender, receiver) = mpsc::channel(64);
-        let wires = self.wires.clone();
+        let peers = self.peers.clone();
         tokio::spawn(async move {
             loop {
                 let message = tokio::select! {
                     message = messages.next() => message,
-                    () = wires.is_gone(from) => return,
-                    () = wires.is_gone(to) => return,
+                    () = peers.wait_until_detached(from) => return,
+                    () = peers.wait_until_detached(to) => return,
                     () = sender.closed() => return,
                 };
                 let Some(message) = message else { return };
                 tokio::select! {
-                    () = wires.passes(from, to) => {}
-                    () = wires.is_gone(to) => return,
+                    () = peers.wait_until_reachable(from, to) => {}
+                    () = peers.wait_until_detached(to) => return,
                 }
                 if sender.send(message).await.is_err() {
                     return;
@@ -130,21 +130,22 @@ impl Wire {
     }
 }
 
-impl PeerCalls for Wire {
+impl PeerCalls for PeerEndpoint {
     fn forward(
         &self,
         leader: NodeId,
-        up: mpsc::Receiver<pb::ForwardUp>,
-    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::ForwardDown, Status>>, Status>>
+        upstream: mpsc::Receiver<pb::ForwardUpstream>,
+    ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::ForwardDownstream, Status>>, Status>>
     {
         let this = self.clone();
         async move {
-            this.wires.passes(this.from, leader).await;
-            let core = this.wires.core(leader)?;
-            let up = this.carry(this.from, leader, ReceiverStream::new(up).boxed());
-            let down = core.forward(Some(this.from), ReceiverStream::new(up).map(Ok));
-            let down = this.carry(leader, this.from, down);
-            Ok(ReceiverStream::new(down).boxed())
+            this.peers.wait_until_reachable(this.from, leader).await;
+            let data_plane = this.peers.data_plane(leader)?;
+            let upstream = this.relay(this.from, leader, ReceiverStream::new(upstream).boxed());
+            let downstream =
+                data_plane.forward(Some(this.from), ReceiverStream::new(upstream).map(Ok));
+            let downstream = this.relay(leader, this.from, downstream);
+            Ok(ReceiverStream::new(downstream).boxed())
         }
         .boxed()
     }
@@ -152,9 +153,9 @@ impl PeerCalls for Wire {
     fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>> {
         let this = self.clone();
         async move {
-            this.wires.passes(this.from, leader).await;
-            let reply = this.wires.core(leader)?.read_index().await;
-            this.wires.passes(leader, this.from).await;
+            this.peers.wait_until_reachable(this.from, leader).await;
+            let reply = this.peers.data_plane(leader)?.read_index().await;
+            this.peers.wait_until_reachable(leader, this.from).await;
             reply
         }
         .boxed()
@@ -164,26 +165,26 @@ impl PeerCalls for Wire {
         &self,
         session: trellis_types::SessionId,
     ) -> BoxFuture<'static, Result<pb::HasSessionReply, Status>> {
-        let (this, node) = (self.clone(), session.origin.node);
+        let (this, node) = (self.clone(), session.incarnation.node);
         async move {
-            this.wires.passes(this.from, node).await;
-            let reply = this.wires.core(node)?.has_session(session.into());
-            this.wires.passes(node, this.from).await;
+            this.peers.wait_until_reachable(this.from, node).await;
+            let reply = this.peers.data_plane(node)?.has_session(session.into());
+            this.peers.wait_until_reachable(node, this.from).await;
             Ok(reply)
         }
         .boxed()
     }
 
-    fn census(
+    fn fetch_counters(
         &self,
         node: NodeId,
         request: pb::CensusRequest,
     ) -> BoxFuture<'static, Result<pb::CensusReply, Status>> {
         let this = self.clone();
         async move {
-            this.wires.passes(this.from, node).await;
-            let reply = this.wires.core(node)?.census(&request);
-            this.wires.passes(node, this.from).await;
+            this.peers.wait_until_reachable(this.from, node).await;
+            let reply = this.peers.data_plane(node)?.census(&request);
+            this.peers.wait_until_reachable(node, this.from).await;
             reply
         }
         .boxed()

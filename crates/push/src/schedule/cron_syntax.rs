@@ -7,7 +7,7 @@ struct Field {
     min: u32,
     max: u32,
     /// The names of the values, starting at `min`.
-    words: &'static [&'static str],
+    value_names: &'static [&'static str],
 }
 
 const MONTHS: [&str; 12] = [
@@ -42,12 +42,17 @@ const FIELDS: [Field; 5] = [
 ];
 
 impl Field {
-    const fn new(name: &'static str, min: u32, max: u32, words: &'static [&'static str]) -> Self {
+    const fn new(
+        name: &'static str,
+        min: u32,
+        max: u32,
+        value_names: &'static [&'static str],
+    ) -> Self {
         Self {
             name,
             min,
             max,
-            words,
+            value_names,
         }
     }
 
@@ -58,8 +63,8 @@ impl Field {
     /// Parses a number or an abbreviated name.
     fn value(&self, text: &str) -> Option<u32> {
         let named = (self.min..)
-            .zip(self.words)
-            .find(|(_, word)| word[..3] == *text);
+            .zip(self.value_names)
+            .find(|(_, full_name)| full_name[..3] == *text);
         let value = named
             .map(|(value, _)| value)
             .or_else(|| text.parse().ok())?;
@@ -68,8 +73,8 @@ impl Field {
 
     fn normalize(&self, text: &str) -> String {
         let mut text = text.to_ascii_uppercase();
-        for word in self.words {
-            text = text.replace(*word, &word[..3]);
+        for full_name in self.value_names {
+            text = text.replace(*full_name, &full_name[..3]);
         }
         let (sign, list) = text.split_at(usize::from(text.starts_with('+')));
         let items = list
@@ -209,8 +214,8 @@ mod tests {
         assert!(warnings("*/90 * * * *").contains("matches only 0,"));
         assert!(warnings("*/45 * * * *").contains("matches only 0 and 45,"));
         assert!(warnings("0 0 */2 * MON").contains("+MON"));
-        for fine in ["*/30 */24 * * *", "0 0 */2 * +MON", "0 0 */2 * *", "@daily"] {
-            assert_eq!(warnings(fine), "");
+        for unambiguous in ["*/30 */24 * * *", "0 0 */2 * +MON", "0 0 */2 * *", "@daily"] {
+            assert_eq!(warnings(unambiguous), "");
         }
     }
 }

@@ -15,17 +15,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use trellis_queue::{
     Machine,
-    managed::{Message, Order, Send},
+    managed::{Message, QueuePosition, SendCommand},
 };
 use trellis_types::{Priority, TubeName};
 
 pub use own_queues::OWN_QUEUE_PREFIX;
 pub(crate) use scheduler::{run, send_now};
-pub use timing::{BadTiming, Timing};
+pub use timing::{Timing, TimingError};
 pub(crate) use url_change::finish_url_change;
 
 /// For how many seconds a missed run is reported.
-const MISSED_REPORTED_FOR: i64 = 3_600;
+const MISSED_REPORTED_FOR_S: i64 = 3_600;
 
 /// A schedule, as it is kept. What a newer release wrote stays.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,10 +35,10 @@ pub struct Schedule {
     /// Where its messages go.
     pub queue: String,
     /// What it sends.
-    pub message: Template,
+    pub message: MessageTemplate,
     /// What happens to times at which nothing could be sent.
     #[serde(default)]
-    pub missed: Missed,
+    pub missed: MissedRunPolicy,
     /// It sends nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
@@ -46,7 +46,7 @@ pub struct Schedule {
     pub next: Option<i64>,
     /// What became of the last time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last: Option<Last>,
+    pub last: Option<LastRun>,
     /// When a run was last found to be late, in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missed_at: Option<i64>,
@@ -59,7 +59,7 @@ pub struct Schedule {
 
 /// What a schedule sends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Template {
+pub struct MessageTemplate {
     /// Its body, in base64: JSON is sent as the text that it was.
     body: String,
     /// Its urgency.
@@ -69,7 +69,7 @@ pub struct Template {
 /// What happens when a time is over and nothing could be sent then.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Missed {
+pub enum MissedRunPolicy {
     /// One message follows as soon as possible, for all that were missed.
     #[default]
     Once,
@@ -79,7 +79,7 @@ pub enum Missed {
 
 /// The last time that a schedule was due.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Last {
+pub struct LastRun {
     /// When it was due, in seconds since 1970.
     pub due: i64,
     /// When the message was sent, or left out.
@@ -91,12 +91,12 @@ pub struct Last {
     pub missed: u32,
     /// The totals of its queue just before the message was sent, which show later what became of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub totals: Option<Outcomes>,
+    pub totals: Option<DeliveryTotals>,
 }
 
 /// How many deliveries of a queue have succeeded and failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outcomes {
+pub struct DeliveryTotals {
     done: u64,
     failed: u64,
 }
@@ -106,7 +106,7 @@ pub(crate) fn is_none(count: &u32) -> bool {
     *count == 0
 }
 
-impl Template {
+impl MessageTemplate {
     /// One with this body.
     pub fn new(body: &[u8], priority: u32) -> Self {
         Self {
@@ -131,11 +131,11 @@ impl Schedule {
     pub fn new(
         timing: Timing,
         queue: &TubeName,
-        message: Template,
-        missed: Missed,
+        message: MessageTemplate,
+        missed: MissedRunPolicy,
         now: i64,
-    ) -> Result<Self, BadTiming> {
-        let next = timing.after(now)?;
+    ) -> Result<Self, TimingError> {
+        let next = timing.next_after(now)?;
         Ok(Self {
             timing,
             queue: queue.to_string(),
@@ -165,7 +165,7 @@ impl Schedule {
         let mut times = Vec::new();
         let mut from = now;
         while times.len() < count
-            && let Ok(Some(next)) = self.timing.after(from)
+            && let Ok(Some(next)) = self.timing.next_after(from)
         {
             times.push(next);
             from = next;
@@ -175,7 +175,7 @@ impl Schedule {
 
     /// Takes over the history of the schedule that it replaces. A run that is owed stays owed if the times are the
     /// same; a pause ends without one.
-    pub fn replace(&mut self, previous: Self) {
+    pub fn inherit_from(&mut self, previous: Self) {
         if self.timing == previous.timing && !previous.paused && previous.next.is_some() {
             self.next = previous.next;
         }
@@ -184,17 +184,19 @@ impl Schedule {
 
     /// Whether a run is overdue, or was late or left out within the last hour.
     pub fn has_missed_run(&self, now: i64) -> bool {
-        let is_overdue = self.next.is_some_and(|due| due < now - scheduler::LATE_MAX);
+        let is_overdue = self
+            .next
+            .is_some_and(|due| due < now - scheduler::LATE_MAX_S);
         !self.paused
             && (is_overdue
                 || self
                     .missed_at
-                    .is_some_and(|at| now < at + MISSED_REPORTED_FOR))
+                    .is_some_and(|at| now < at + MISSED_REPORTED_FOR_S))
     }
 
-    fn outcomes(&self, machine: &Machine) -> Option<Outcomes> {
+    fn delivery_totals(&self, machine: &Machine) -> Option<DeliveryTotals> {
         let (_, totals) = machine.settings(&TubeName::parse(self.queue.as_bytes()).ok()?)?;
-        Some(Outcomes {
+        Some(DeliveryTotals {
             done: totals.done,
             failed: totals.failed + totals.died + totals.expired,
         })
@@ -202,28 +204,28 @@ impl Schedule {
 
     /// `None` once a message of its queue has been processed since the last run; until then, whether any has failed.
     pub fn failed_since_last_run(&self, machine: &Machine) -> Option<bool> {
-        let (before, now) = (self.last.as_ref()?.totals?, self.outcomes(machine)?);
+        let (before, now) = (self.last.as_ref()?.totals?, self.delivery_totals(machine)?);
         (now.done == before.done).then_some(now.failed > before.failed)
     }
 
     /// The command that sends its message; `None` if its queue has no name that a queue may have.
-    pub(crate) fn send(&self) -> Option<Send> {
+    pub(crate) fn send_command(&self) -> Option<SendCommand> {
         let message = Message {
             body: self.message.body(),
             priority: Priority(self.message.priority),
             delay_ms: 0,
-            order: Order::Own,
+            position: QueuePosition::Default,
             key: None,
             labels: Vec::new(),
             dedup: None,
             imported: None,
             trailer_bytes: 0,
-            in_turn: false,
+            keeps_key_order: false,
             ttr: None,
         };
-        Some(Send {
+        Some(SendCommand {
             tube: TubeName::parse(self.queue.as_bytes()).ok()?,
-            request: None,
+            idempotency_key: None,
             messages: vec![message],
         })
     }

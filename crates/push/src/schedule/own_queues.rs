@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trellis_node::{CommandError, Core};
+use trellis_node::{CommandError, DataPlane};
 use trellis_queue::managed::DropQueue;
 use trellis_types::TubeName;
 
-use crate::Notes;
+use crate::Annotations;
 
 /// The queue of a URL schedule has the schedule's name after this prefix.
 pub const OWN_QUEUE_PREFIX: &str = trellis_types::SCHEDULE_QUEUE_PREFIX;
@@ -18,15 +18,15 @@ pub(super) struct UnusedQueues(BTreeMap<TubeName, u64>);
 
 impl UnusedQueues {
     /// Deletes those that are unused for the second time in a row, so never one whose schedule is being created.
-    pub(super) async fn collect(&mut self, core: &Core, used: &BTreeSet<&str>) {
-        let unused = core.look(|machine| {
-            let unused = machine.noted().filter(|(name, queue)| {
+    pub(super) async fn delete_unused(&mut self, data_plane: &DataPlane, used: &BTreeSet<&str>) {
+        let unused = data_plane.with_machine(|machine| {
+            let unused = machine.queues_with_consumers().filter(|(name, queue)| {
                 name.as_str().starts_with(OWN_QUEUE_PREFIX)
                     && !used.contains(name.as_str())
-                    && Notes::read(&queue.notes).of_schedule
-                    && machine
-                        .tube(name, machine.now())
-                        .is_some_and(|it| it.ready + it.delayed + it.reserved + it.buried == 0)
+                    && Annotations::read(&queue.annotations).of_schedule
+                    && machine.tube(name, machine.now()).is_some_and(|stats| {
+                        stats.ready + stats.delayed + stats.reserved + stats.buried == 0
+                    })
             });
             unused
                 .map(|(name, queue)| (name.clone(), queue.version))
@@ -39,7 +39,7 @@ impl UnusedQueues {
                     version: Some(version),
                     purge: None,
                 };
-                if let Err(CommandError::Unanswered(_)) = core.execute(drop).await {
+                if let Err(CommandError::Submit(_)) = data_plane.execute(drop).await {
                     // The next check finds the rest.
                     return;
                 }

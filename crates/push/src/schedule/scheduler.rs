@@ -4,84 +4,87 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use tokio::{sync::watch, time::Instant};
-use trellis_node::{CommandError, Core, Node};
-use trellis_queue::managed::{DocumentKind, Refusal, ReplaceDocument, Request, Send, Sent};
+use trellis_node::{CommandError, DataPlane, Node};
+use trellis_queue::managed::{
+    DocumentKind, IdempotencyKey, QueueError, ReplaceDocument, SendCommand, SendOutcome,
+};
 
 use super::{
-    Last, Missed, Schedule, Template, Timing, finish_url_change, own_queues::UnusedQueues,
-    timing::CRON_BYTES_MAX,
+    LastRun, MessageTemplate, MissedRunPolicy, Schedule, Timing, finish_url_change,
+    own_queues::UnusedQueues, timing::CRON_BYTES_MAX,
 };
-use crate::outgoing::{self, Outgoing};
+use crate::outgoing::{self, OutgoingMode};
 
 /// Between two looks at what schedules there are.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How late a message may be, in seconds, before its time counts as missed.
-pub(super) const LATE_MAX: i64 = 60;
+pub(super) const LATE_MAX_S: i64 = 60;
 /// How soon a message is tried again that was refused.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The same when its time is missed.
-const TRY_AGAIN_LATE: Duration = Duration::from_secs(60);
+const MISSED_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Between two looks whether each next time is still the right one: rules of time zones change, and clocks are set back.
-const LOOK_AT_TIMES: Duration = Duration::from_secs(60);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a schedule stays that is never due again, in seconds.
-const KEPT_WHEN_OVER: i64 = 7 * 24 * 3_600;
+const FINISHED_RETENTION_S: i64 = 7 * 24 * 3_600;
 /// A last time so far ahead, in seconds, was written by a wrong clock.
-const AHEAD_MAX: i64 = 24 * 3_600;
+const CLOCK_AHEAD_MAX_S: i64 = 24 * 3_600;
 /// Times that are counted as missed.
-const MISSED_MAX: u32 = 10_000;
+const MISSED_RUNS_MAX: u32 = 10_000;
 /// Messages that are sent at the same time.
-const AT_ONCE: u64 = 256;
+const CONCURRENCY_MAX: u64 = 256;
 /// The node's memory for each of them. The largest takes about 1/32 of this while it is sent.
 const MEMORY_PER_MESSAGE: u64 = 4 << 20;
 
 /// A schedule as this node knows it.
-struct Known {
+struct CachedSchedule {
     version: u64,
     /// Without its message, which is read from the document when it is needed.
     schedule: Schedule,
-    not_before: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 /// What is to be written, and whether a message goes with it.
 #[derive(Clone, Debug, PartialEq)]
-struct Step {
+struct ScheduleUpdate {
     schedule: Schedule,
-    sends: bool,
+    sends_message: bool,
 }
 
 /// Works whenever this node leads, until `stop`.
 pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver<bool>) {
-    let at_once = (memory_bytes / MEMORY_PER_MESSAGE).clamp(1, AT_ONCE) as usize;
-    let core = node.core().clone();
-    let mut known: BTreeMap<String, Known> = BTreeMap::new();
-    let mut times_seen = Instant::now();
+    let concurrency = (memory_bytes / MEMORY_PER_MESSAGE).clamp(1, CONCURRENCY_MAX) as usize;
+    let data_plane = node.data_plane().clone();
+    let mut cached: BTreeMap<String, CachedSchedule> = BTreeMap::new();
+    let mut last_maintenance = Instant::now();
     let mut unused = UnusedQueues::default();
     while !*stop.borrow_and_update() {
-        let mut pause = LOOK_INTERVAL;
-        if core.leads() && is_on(&node) {
-            read(&core, &mut known);
-            let ms = i64::try_from(core.wall_ms()).unwrap_or(i64::MAX);
-            let now = ms / 1_000;
-            let is_time = times_seen.elapsed() >= LOOK_AT_TIMES;
-            if is_time {
-                times_seen = Instant::now();
-                let used = known
+        let mut pause = POLL_INTERVAL;
+        if data_plane.is_leader() && is_outgoing_on(&node) {
+            refresh_cache(&data_plane, &mut cached);
+            let now_ms = i64::try_from(data_plane.wall_ms()).unwrap_or(i64::MAX);
+            let now = now_ms / 1_000;
+            let is_maintenance_due = last_maintenance.elapsed() >= MAINTENANCE_INTERVAL;
+            if is_maintenance_due {
+                last_maintenance = Instant::now();
+                let used = cached
                     .values()
-                    .map(|known| known.schedule.queue.as_str())
+                    .map(|cached| cached.schedule.queue.as_str())
                     .collect();
-                unused.collect(&core, &used).await;
+                unused.delete_unused(&data_plane, &used).await;
             }
-            let steps = steps(&known, now, is_time);
-            if steps.is_empty() {
-                let next = known
+            let updates = pending_updates(&cached, now, is_maintenance_due);
+            if updates.is_empty() {
+                let next = cached
                     .values()
-                    .filter(|known| !known.schedule.paused && known.not_before.is_none());
-                let next = next.filter_map(|known| known.schedule.next).min();
-                let left = next.map_or(i64::MAX, |next| next.saturating_mul(1_000) - ms);
-                let left = u64::try_from(left).unwrap_or_default().max(5);
-                pause = pause.min(Duration::from_millis(left));
+                    .filter(|cached| !cached.schedule.paused && cached.retry_at.is_none());
+                let next = next.filter_map(|cached| cached.schedule.next).min();
+                let until_due_ms =
+                    next.map_or(i64::MAX, |next| next.saturating_mul(1_000) - now_ms);
+                let until_due_ms = u64::try_from(until_due_ms).unwrap_or_default().max(5);
+                pause = pause.min(Duration::from_millis(until_due_ms));
             } else {
-                take(&core, &mut known, steps, at_once).await;
+                execute_updates(&data_plane, &mut cached, updates, concurrency).await;
                 continue;
             }
         }
@@ -89,219 +92,228 @@ pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver
     }
 }
 
-fn is_on(node: &Node) -> bool {
-    let cluster = node.members().cluster().unwrap_or_default();
+fn is_outgoing_on(node: &Node) -> bool {
+    let cluster_id = node.cluster().cluster_id().unwrap_or_default();
     let state = node
-        .core()
-        .look(|machine| outgoing::state(machine, &cluster));
-    state == Some(Outgoing::On)
+        .data_plane()
+        .with_machine(|machine| outgoing::mode(machine, &cluster_id));
+    state == Some(OutgoingMode::On)
 }
 
 /// Takes in what has changed.
-fn read(core: &Core, known: &mut BTreeMap<String, Known>) {
-    let found = core.look(|machine| {
-        let all = machine.documents(DocumentKind::Schedule);
-        let all = all.map(|document| {
-            let is_known = known
+fn refresh_cache(data_plane: &DataPlane, cached: &mut BTreeMap<String, CachedSchedule>) {
+    let found = data_plane.with_machine(|machine| {
+        let documents = machine.documents(DocumentKind::Schedule);
+        let documents = documents.map(|document| {
+            let is_unchanged = cached
                 .get(&document.name)
-                .is_some_and(|known| known.version == document.version);
-            let value = (!is_known).then(|| document.value.clone());
+                .is_some_and(|cached| cached.version == document.version);
+            let value = (!is_unchanged).then(|| document.value.clone());
             (document.name.clone(), document.version, value)
         });
-        all.collect::<Vec<_>>()
+        documents.collect::<Vec<_>>()
     });
-    let mut before = std::mem::take(known);
+    let mut previous = std::mem::take(cached);
     for (name, version, value) in found.into_iter().flatten() {
-        let kept = match value {
-            None => before.remove(&name),
-            Some(value) => Schedule::read(&value).map(|schedule| Known {
+        let entry = match value {
+            None => previous.remove(&name),
+            Some(value) => Schedule::read(&value).map(|schedule| CachedSchedule {
                 version,
                 schedule: Schedule {
-                    message: Template::default(),
+                    message: MessageTemplate::default(),
                     ..schedule
                 },
-                not_before: None,
+                retry_at: None,
             }),
         };
-        if let Some(kept) = kept {
-            known.insert(name, kept);
+        if let Some(entry) = entry {
+            cached.insert(name, entry);
         }
     }
 }
 
 /// What is to be done now. `times` if each next time is to be looked at.
-fn steps(known: &BTreeMap<String, Known>, now: i64, times: bool) -> Vec<(String, Option<Step>)> {
-    let mut steps = Vec::new();
-    for (name, known) in known {
-        let schedule = &known.schedule;
-        if known.not_before.is_some_and(|from| Instant::now() < from) {
+fn pending_updates(
+    cached: &BTreeMap<String, CachedSchedule>,
+    now: i64,
+    check_next_times: bool,
+) -> Vec<(String, Option<ScheduleUpdate>)> {
+    let mut updates = Vec::new();
+    for (name, cached) in cached {
+        let schedule = &cached.schedule;
+        if cached
+            .retry_at
+            .is_some_and(|retry_at| Instant::now() < retry_at)
+        {
             continue;
         }
         if schedule.pending_url.is_some() {
-            let step = Step {
+            let update = ScheduleUpdate {
                 schedule: schedule.clone(),
-                sends: false,
+                sends_message: false,
             };
-            steps.push((name.clone(), Some(step)));
-        } else if is_over(schedule, now) {
-            steps.push((name.clone(), None));
-        } else if let Some(step) = due(schedule, now) {
-            steps.push((name.clone(), Some(step)));
-        } else if times && let Some(schedule) = corrected(schedule, now) {
-            let step = Step {
+            updates.push((name.clone(), Some(update)));
+        } else if is_expired(schedule, now) {
+            updates.push((name.clone(), None));
+        } else if let Some(update) = due_update(schedule, now) {
+            updates.push((name.clone(), Some(update)));
+        } else if check_next_times && let Some(schedule) = with_corrected_next(schedule, now) {
+            let update = ScheduleUpdate {
                 schedule,
-                sends: false,
+                sends_message: false,
             };
-            steps.push((name.clone(), Some(step)));
+            updates.push((name.clone(), Some(update)));
         }
     }
-    steps
+    updates
 }
 
 /// Whether a schedule can be forgotten.
-fn is_over(schedule: &Schedule, now: i64) -> bool {
+fn is_expired(schedule: &Schedule, now: i64) -> bool {
     let last = schedule.last.as_ref();
-    schedule.next.is_none() && last.is_some_and(|last| last.at < now - KEPT_WHEN_OVER)
+    schedule.next.is_none() && last.is_some_and(|last| last.at < now - FINISHED_RETENTION_S)
 }
 
 /// What a schedule is to do at `now`, if anything.
-fn due(schedule: &Schedule, now: i64) -> Option<Step> {
+fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
     let due = schedule
         .next
         .filter(|due| *due <= now && !schedule.paused)?;
     // Without its time zone it waits: it must not end for that.
-    let after = |time| schedule.timing.after(time).ok();
+    let after = |time| schedule.timing.next_after(time).ok();
     let mut next = after(due)?;
     let (mut last_due, mut missed) = (due, 0_u32);
-    let is_missed = due < now - LATE_MAX;
+    let is_missed = due < now - LATE_MAX_S;
     // Those that are only a little late have a message each.
     let until = match schedule.missed {
-        Missed::Once => now,
-        Missed::Skip => now - LATE_MAX - 1,
+        MissedRunPolicy::Once => now,
+        MissedRunPolicy::Skip => now - LATE_MAX_S - 1,
     };
     // Each step parses the expression, and older releases accepted any length.
-    let most = match &schedule.timing {
+    let missed_max = match &schedule.timing {
         Timing::Cron { cron, .. } if cron.len() > CRON_BYTES_MAX => 1,
-        _ => MISSED_MAX,
+        _ => MISSED_RUNS_MAX,
     };
     while is_missed
-        && missed < most
+        && missed < missed_max
         && let Some(time) = next.filter(|time| *time <= until)
     {
         missed += 1;
         last_due = time;
         next = after(time)?;
     }
-    if missed == most {
+    if missed == missed_max {
         next = after(until)?;
     }
-    let sends = !is_missed || schedule.missed == Missed::Once;
-    let last = Last {
+    let sends_message = !is_missed || schedule.missed == MissedRunPolicy::Once;
+    let last = LastRun {
         due: last_due,
         at: now,
-        sent: sends,
+        sent: sends_message,
         missed,
         totals: None,
     };
-    Some(Step {
+    Some(ScheduleUpdate {
         schedule: Schedule {
             next,
             last: Some(last),
             missed_at: is_missed.then_some(now).or(schedule.missed_at),
             ..schedule.clone()
         },
-        sends,
+        sends_message,
     })
 }
 
 /// The schedule with the right next time, if it has another one.
-fn corrected(schedule: &Schedule, now: i64) -> Option<Schedule> {
+fn with_corrected_next(schedule: &Schedule, now: i64) -> Option<Schedule> {
     let next = schedule.next?;
     if schedule.paused || matches!(schedule.timing, Timing::At { .. }) {
         return None;
     }
     let last = schedule.last.as_ref().map_or(now, |last| last.due);
-    let from = match last > now + AHEAD_MAX {
+    let from = match last > now + CLOCK_AHEAD_MAX_S {
         true => now,
         false => now.max(last),
     };
-    let right = schedule.timing.after(from).ok()?;
-    (right != Some(next)).then(|| Schedule {
-        next: right,
+    let correct_next = schedule.timing.next_after(from).ok()?;
+    (correct_next != Some(next)).then(|| Schedule {
+        next: correct_next,
         ..schedule.clone()
     })
 }
 
 /// Has the steps done, many at the same time.
-async fn take(
-    core: &Core,
-    known: &mut BTreeMap<String, Known>,
-    steps: Vec<(String, Option<Step>)>,
-    at_once: usize,
+async fn execute_updates(
+    data_plane: &DataPlane,
+    cached: &mut BTreeMap<String, CachedSchedule>,
+    updates: Vec<(String, Option<ScheduleUpdate>)>,
+    concurrency: usize,
 ) {
-    let versions = steps.into_iter().filter_map(|(name, step)| {
-        let version = known.get(&name)?.version;
-        Some((name, version, step))
+    let versions = updates.into_iter().filter_map(|(name, update)| {
+        let version = cached.get(&name)?.version;
+        Some((name, version, update))
     });
     let versions: Vec<_> = versions.collect();
     let results = stream::iter(versions)
-        .map(|(name, version, step)| async move {
-            let sends = step.as_ref().is_some_and(|step| step.sends);
-            let done = write(core, &name, version, step).await;
-            (name, sends, done)
+        .map(|(name, version, update)| async move {
+            let sends = update.as_ref().is_some_and(|update| update.sends_message);
+            let result = write_update(data_plane, &name, version, update).await;
+            (name, sends, result)
         })
-        .buffer_unordered(at_once);
+        .buffer_unordered(concurrency);
     let results: Vec<_> = results.collect().await;
-    for (name, sends, done) in results {
-        let refused = match done {
+    for (name, sends, result) in results {
+        let failure = match result {
             Ok(_) if sends => {
                 tracing::debug!(schedule = name, "sent a scheduled message");
                 continue;
             }
             // Somebody else was quicker; what he wrote is read next.
-            Ok(_) | Err(CommandError::Refused(Refusal::Conflict(_))) => continue,
+            Ok(_) | Err(CommandError::Refused(QueueError::Conflict(_))) => continue,
             Err(error) => error,
         };
-        if let Some(known) = known.get_mut(&name) {
-            let due = known.schedule.next.unwrap_or_default();
-            let now = i64::try_from(core.wall_ms() / 1_000).unwrap_or(i64::MAX);
-            let pause = match due < now - LATE_MAX {
-                true => TRY_AGAIN_LATE,
-                false => TRY_AGAIN,
+        if let Some(cached) = cached.get_mut(&name) {
+            let due = cached.schedule.next.unwrap_or_default();
+            let now = i64::try_from(data_plane.wall_ms() / 1_000).unwrap_or(i64::MAX);
+            let pause = match due < now - LATE_MAX_S {
+                true => MISSED_RETRY_DELAY,
+                false => RETRY_DELAY,
             };
-            known.not_before = Some(Instant::now() + pause);
-            tracing::warn!(schedule = name, error = %refused, "cannot send a scheduled message; will retry");
+            cached.retry_at = Some(Instant::now() + pause);
+            tracing::warn!(schedule = name, error = %failure, "cannot send a scheduled message; will retry");
         }
     }
 }
 
 /// Writes a step to the document of this version. `None` deletes the schedule.
-async fn write(
-    core: &Core,
+async fn write_update(
+    data_plane: &DataPlane,
     name: &str,
     version: u64,
-    step: Option<Step>,
+    update: Option<ScheduleUpdate>,
 ) -> Result<(), CommandError> {
-    let (value, send) = match step {
+    let (value, send) = match update {
         None => (None, None),
-        Some(step) if step.schedule.pending_url.is_some() => {
-            return finish_url_change(core, name).await;
+        Some(update) if update.schedule.pending_url.is_some() => {
+            return finish_url_change(data_plane, name).await;
         }
-        Some(Step {
+        Some(ScheduleUpdate {
             mut schedule,
-            sends,
+            sends_message,
         }) => {
-            let stored = core.look(|machine| {
+            let stored = data_plane.with_machine(|machine| {
                 let document = machine.document(DocumentKind::Schedule, name)?;
                 (document.version == version).then(|| document.value.clone())
             });
             let stored = stored.flatten().and_then(|value| Schedule::read(&value));
-            schedule.message = stored.ok_or(Refusal::Conflict(version))?.message;
-            if sends {
-                let totals = core.look(|machine| schedule.outcomes(machine)).flatten();
-                schedule.last = schedule.last.take().map(|last| Last { totals, ..last });
+            schedule.message = stored.ok_or(QueueError::Conflict(version))?.message;
+            if sends_message {
+                let totals = data_plane
+                    .with_machine(|machine| schedule.delivery_totals(machine))
+                    .flatten();
+                schedule.last = schedule.last.take().map(|last| LastRun { totals, ..last });
             }
-            let send = sends.then(|| schedule.send()).flatten();
+            let send = sends_message.then(|| schedule.send_command()).flatten();
             (Some(schedule.to_bytes()), send)
         }
     };
@@ -312,28 +324,33 @@ async fn write(
         value,
         send,
     };
-    core.execute(replace).await.map(drop)
+    data_plane.execute(replace).await.map(drop)
 }
 
 /// Sends the message of a schedule now, and leaves its times as they are.
 pub(crate) async fn send_now(
-    core: &Core,
+    data_plane: &DataPlane,
     name: &str,
     version: u64,
     schedule: Schedule,
-    request: Option<Request>,
-) -> Result<Option<Sent>, CommandError> {
-    let now = i64::try_from(core.wall_ms() / 1_000).unwrap_or(i64::MAX);
-    let send = schedule.send().map(|send| Send { request, ..send });
-    let last = Last {
+    idempotency_key: Option<IdempotencyKey>,
+) -> Result<Option<SendOutcome>, CommandError> {
+    let now = i64::try_from(data_plane.wall_ms() / 1_000).unwrap_or(i64::MAX);
+    let send = schedule.send_command().map(|send| SendCommand {
+        idempotency_key,
+        ..send
+    });
+    let last = LastRun {
         due: schedule.last.as_ref().map_or(now, |last| last.due),
         at: now,
         sent: true,
         missed: 0,
-        totals: core.look(|machine| schedule.outcomes(machine)).flatten(),
+        totals: data_plane
+            .with_machine(|machine| schedule.delivery_totals(machine))
+            .flatten(),
     };
     // A retry sends nothing, so it must not replace the record of the latest run.
-    let is_retry = core.look(|machine| {
+    let is_retry = data_plane.with_machine(|machine| {
         send.as_ref()
             .is_some_and(|send| machine.is_repeated_send(send))
     });
@@ -351,7 +368,7 @@ pub(crate) async fn send_now(
         value: Some(schedule.to_bytes()),
         send,
     };
-    core.execute(replace).await
+    data_plane.execute(replace).await
 }
 
 #[cfg(test)]
@@ -362,75 +379,76 @@ mod tests {
 
     const MINUTE: i64 = 60;
 
-    fn each_minute(missed: Missed, now: i64) -> Schedule {
-        let timing = Timing::cron("* * * * *", "UTC").expect("a time");
+    fn every_minute(missed: MissedRunPolicy, now: i64) -> Schedule {
+        let timing = Timing::cron("* * * * *", "UTC").expect("a valid expression");
         let queue = TubeName::default_tube();
-        Schedule::new(timing, &queue, Template::new(b"1", 0), missed, now).expect("a schedule")
+        Schedule::new(timing, &queue, MessageTemplate::new(b"1", 0), missed, now)
+            .expect("a schedule")
     }
 
     /// How many messages come of it until `to`, with a look each second; and what is left.
-    fn play(mut schedule: Schedule, from: i64, to: i64) -> (u32, Schedule) {
+    fn simulate(mut schedule: Schedule, from: i64, to: i64) -> (u32, Schedule) {
         let mut sent = 0;
         for now in from..=to {
-            while let Some(step) = due(&schedule, now) {
-                sent += u32::from(step.sends);
-                schedule = step.schedule;
+            while let Some(update) = due_update(&schedule, now) {
+                sent += u32::from(update.sends_message);
+                schedule = update.schedule;
             }
         }
         (sent, schedule)
     }
 
     #[test]
-    fn each_time_gives_one_message() {
-        let (sent, schedule) = play(each_minute(Missed::Once, 0), 0, 60 * MINUTE);
+    fn each_run_sends_one_message() {
+        let (sent, schedule) = simulate(every_minute(MissedRunPolicy::Once, 0), 0, 60 * MINUTE);
         assert_eq!(sent, 60);
         assert_eq!(schedule.next, Some(61 * MINUTE));
     }
 
     #[test]
     fn a_missed_run_is_reported_for_an_hour_though_later_runs_are_punctual() {
-        let (_, punctual) = play(each_minute(Missed::Once, 0), 0, 10 * MINUTE);
+        let (_, punctual) = simulate(every_minute(MissedRunPolicy::Once, 0), 0, 10 * MINUTE);
         assert!(!punctual.has_missed_run(12 * MINUTE));
         assert!(punctual.has_missed_run(12 * MINUTE + 1));
-        let (_, recovered) = play(punctual, 20 * MINUTE, 79 * MINUTE);
+        let (_, recovered) = simulate(punctual, 20 * MINUTE, 79 * MINUTE);
         assert!(recovered.has_missed_run(79 * MINUTE));
         assert!(!recovered.has_missed_run(80 * MINUTE));
     }
 
     #[test]
-    fn an_hour_without_the_cluster_gives_one_message_or_none() {
-        let back = 60 * MINUTE + 30;
-        let (sent, schedule) = play(each_minute(Missed::Once, 0), back, back);
+    fn runs_missed_during_an_outage_are_merged_or_skipped() {
+        let restart = 60 * MINUTE + 30;
+        let (sent, schedule) = simulate(every_minute(MissedRunPolicy::Once, 0), restart, restart);
         assert_eq!((sent, schedule.next), (1, Some(61 * MINUTE)));
         assert_eq!(schedule.last.map(|last| last.missed), Some(59));
 
         // That of half a minute ago is not missed.
-        let (sent, schedule) = play(each_minute(Missed::Skip, 0), back, back);
+        let (sent, schedule) = simulate(every_minute(MissedRunPolicy::Skip, 0), restart, restart);
         assert_eq!((sent, schedule.next), (1, Some(61 * MINUTE)));
     }
 
     #[test]
-    fn a_paused_one_sends_nothing() {
-        let mut schedule = each_minute(Missed::Once, 0);
+    fn a_paused_schedule_sends_nothing() {
+        let mut schedule = every_minute(MissedRunPolicy::Once, 0);
         schedule.paused = true;
-        assert_eq!(due(&schedule, 10 * MINUTE), None);
+        assert_eq!(due_update(&schedule, 10 * MINUTE), None);
     }
 
     #[test]
-    fn a_next_time_is_put_right_when_the_rules_have_changed() {
-        let mut schedule = each_minute(Missed::Once, 0);
-        assert_eq!(corrected(&schedule, 10), None);
+    fn a_wrong_next_run_time_is_corrected() {
+        let mut schedule = every_minute(MissedRunPolicy::Once, 0);
+        assert_eq!(with_corrected_next(&schedule, 10), None);
         schedule.next = Some(5 * MINUTE);
-        let right = corrected(&schedule, 10).expect("another time");
-        assert_eq!(right.next, Some(MINUTE));
+        let corrected_schedule = with_corrected_next(&schedule, 10).expect("a corrected time");
+        assert_eq!(corrected_schedule.next, Some(MINUTE));
     }
 
     #[test]
     fn a_clock_that_was_set_back_sends_nothing_twice() {
-        let (_, schedule) = play(each_minute(Missed::Once, 0), 0, 60 * MINUTE);
-        let back = 30 * MINUTE;
-        let schedule = corrected(&schedule, back).unwrap_or(schedule);
-        let (sent, _) = play(schedule, back, 60 * MINUTE);
+        let (_, schedule) = simulate(every_minute(MissedRunPolicy::Once, 0), 0, 60 * MINUTE);
+        let earlier = 30 * MINUTE;
+        let schedule = with_corrected_next(&schedule, earlier).unwrap_or(schedule);
+        let (sent, _) = simulate(schedule, earlier, 60 * MINUTE);
         assert_eq!(sent, 0);
     }
 }

@@ -34,7 +34,7 @@ pub enum Timing {
 
 /// Why something is no time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadTiming {
+pub enum TimingError {
     /// It can't be read.
     #[error("invalid cron expression {0:?}: {1}")]
     Cron(String, String),
@@ -43,7 +43,7 @@ pub enum BadTiming {
     TooLong(usize),
     /// Its day never comes.
     #[error("the cron expression {0:?} never matches")]
-    Never(String),
+    NeverMatches(String),
     /// Nobody knows it.
     #[error("unknown time zone {0:?}; expected a name such as Europe/Berlin or UTC")]
     Zone(String),
@@ -63,13 +63,13 @@ impl Timing {
     /// # Errors
     ///
     /// [`BadTiming`]
-    pub fn cron(cron: &str, zone: &str) -> Result<Self, BadTiming> {
-        let (own_zone, cron) = cron_syntax::split_zone(cron);
-        let zone = zone_of(own_zone.unwrap_or(zone))?;
-        let words: Vec<&str> = cron.split_whitespace().collect();
-        let cron = words.join(" ");
+    pub fn cron(cron: &str, zone: &str) -> Result<Self, TimingError> {
+        let (explicit_zone, cron) = cron_syntax::split_zone(cron);
+        let zone = find_zone(explicit_zone.unwrap_or(zone))?;
+        let fields: Vec<&str> = cron.split_whitespace().collect();
+        let cron = fields.join(" ");
         if cron.len() > CRON_BYTES_MAX {
-            return Err(BadTiming::TooLong(cron.len()));
+            return Err(TimingError::TooLong(cron.len()));
         }
         // An expression that is valid as written is never rewritten, so it keeps its times.
         let cron = match parse(&cron) {
@@ -80,7 +80,7 @@ impl Timing {
             cron,
             zone: zone.iana_name().unwrap_or("UTC").to_owned(),
         };
-        timing.after(0)?;
+        timing.next_after(0)?;
         Ok(timing)
     }
 
@@ -89,8 +89,8 @@ impl Timing {
     /// # Errors
     ///
     /// [`BadTiming::At`]
-    pub fn at(text: &str) -> Result<Self, BadTiming> {
-        let at = Timestamp::from_str(text.trim()).map_err(|_| BadTiming::At(text.to_owned()))?;
+    pub fn at(text: &str) -> Result<Self, TimingError> {
+        let at = Timestamp::from_str(text.trim()).map_err(|_| TimingError::At(text.to_owned()))?;
         Ok(Self::At { at: at.as_second() })
     }
 
@@ -100,14 +100,14 @@ impl Timing {
     /// # Errors
     ///
     /// [`BadTiming`]
-    pub fn at_local(text: &str, zone: &str) -> Result<Self, BadTiming> {
-        let zone = zone_of(zone)?;
+    pub fn at_local(text: &str, zone: &str) -> Result<Self, TimingError> {
+        let zone = find_zone(zone)?;
         // The parser would ignore a zone in brackets.
         let local = DateTime::from_str(text.trim())
             .ok()
             .filter(|_| !text.contains('['));
         let at = local.and_then(|local| zone.to_timestamp(local).ok());
-        let at = at.ok_or_else(|| BadTiming::At(text.to_owned()))?;
+        let at = at.ok_or_else(|| TimingError::At(text.to_owned()))?;
         Ok(Self::At { at: at.as_second() })
     }
 
@@ -122,7 +122,7 @@ impl Timing {
     /// Formats a Unix time with the offset of the schedule's zone. Returns `None` for UTC and one-time schedules.
     pub fn local_time(&self, second: i64) -> Option<String> {
         let zone = match self {
-            Self::Cron { zone, .. } if zone != "UTC" => zone_of(zone).ok()?,
+            Self::Cron { zone, .. } if zone != "UTC" => find_zone(zone).ok()?,
             _ => return None,
         };
         let time = Timestamp::from_second(second).ok()?;
@@ -137,78 +137,84 @@ impl Timing {
     /// # Errors
     ///
     /// [`BadTiming`]
-    pub fn after(&self, now: i64) -> Result<Option<i64>, BadTiming> {
+    pub fn next_after(&self, now: i64) -> Result<Option<i64>, TimingError> {
         let (cron, zone) = match self {
             Self::At { at } => return Ok(Some(*at).filter(|at| *at > now)),
             Self::Cron { cron, zone } => (cron, zone),
         };
         let parsed = parse(cron)?;
-        let never = || BadTiming::Never(cron.clone());
+        let never = || TimingError::NeverMatches(cron.clone());
         let now = Timestamp::from_second(now).map_err(|_| never())?;
-        let now = now.to_zoned_datetime(zone_of(zone)?);
+        let now = now.to_zoned_datetime(find_zone(zone)?);
         match parsed.find_next_occurrence(&now, false) {
             Ok(next) => Ok(Some(next.timestamp().as_second())),
             Err(CronError::TimeSearchLimitExceeded) => Err(never()),
-            Err(error) => Err(BadTiming::Cron(cron.clone(), error.to_string())),
+            Err(error) => Err(TimingError::Cron(cron.clone(), error.to_string())),
         }
     }
 }
 
 /// Rewrites an expression that the parser refuses. Errors quote it as it was written.
-fn normalize(cron: String) -> Result<String, BadTiming> {
-    let Some(normal) = cron_syntax::normalize(&cron) else {
+fn normalize(cron: String) -> Result<String, TimingError> {
+    let Some(normalized) = cron_syntax::normalize(&cron) else {
         let expected = "expected five fields (minute, hour, day of month, month, day of week) such as */5 * * * *, or one of @hourly, @daily, @weekly, @monthly and @yearly";
-        return Err(BadTiming::Cron(cron, expected.to_owned()));
+        return Err(TimingError::Cron(cron, expected.to_owned()));
     };
-    match parse(&normal) {
-        Err(BadTiming::Cron(_, why)) => Err(BadTiming::Cron(cron, why)),
-        _ if normal.len() > CRON_BYTES_MAX => Err(BadTiming::TooLong(normal.len())),
-        _ => Ok(normal),
+    match parse(&normalized) {
+        Err(TimingError::Cron(_, reason)) => Err(TimingError::Cron(cron, reason)),
+        _ if normalized.len() > CRON_BYTES_MAX => Err(TimingError::TooLong(normalized.len())),
+        _ => Ok(normalized),
     }
 }
 
-fn parse(cron: &str) -> Result<Cron, BadTiming> {
+fn parse(cron: &str) -> Result<Cron, TimingError> {
     let parser = CronParser::builder()
         .seconds(Seconds::Disallowed)
         .year(Year::Disallowed)
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .build();
     let parsed = parser.parse(cron);
-    parsed.map_err(|error| BadTiming::Cron(cron.to_owned(), error.to_string()))
+    parsed.map_err(|error| TimingError::Cron(cron.to_owned(), error.to_string()))
 }
 
-fn zone_of(name: &str) -> Result<TimeZone, BadTiming> {
+fn find_zone(name: &str) -> Result<TimeZone, TimingError> {
     // The system's own data are newer, but may lack old names.
     let zone = TimeZone::get(name.trim());
     let zone = zone.or_else(|_| TimeZoneDatabase::bundled().get(name.trim()));
-    zone.map_err(|_| BadTiming::Zone(name.to_owned()))
+    zone.map_err(|_| TimingError::Zone(name.to_owned()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn second(text: &str) -> i64 {
-        Timestamp::from_str(text).expect("a moment").as_second()
+    fn unix_time(text: &str) -> i64 {
+        Timestamp::from_str(text)
+            .expect("a valid timestamp")
+            .as_second()
     }
 
     /// The times between two moments, as UTC.
     fn times(cron: &str, zone: &str, from: &str, to: &str) -> Vec<String> {
-        let timing = Timing::cron(cron, zone).expect("a time");
-        let (mut now, end) = (second(from), second(to));
+        let timing = Timing::cron(cron, zone).expect("a valid expression");
+        let (mut now, end) = (unix_time(from), unix_time(to));
         let mut times = Vec::new();
-        while let Some(next) = timing.after(now).expect("a time")
+        while let Some(next) = timing.next_after(now).expect("a valid expression")
             && next <= end
         {
-            assert!(next > now, "{cron} in {zone} does not go on after {now}");
-            times.push(Timestamp::from_second(next).expect("a moment").to_string());
+            assert!(next > now, "{cron} in {zone} does not advance after {now}");
+            times.push(
+                Timestamp::from_second(next)
+                    .expect("a valid timestamp")
+                    .to_string(),
+            );
             now = next;
         }
         times
     }
 
     #[test]
-    fn a_time_that_spring_leaves_out_comes_right_after_the_gap() {
+    fn a_time_skipped_by_daylight_saving_runs_right_after_the_gap() {
         // Berlin, 2027-03-28: 02:00 becomes 03:00, which is 01:00 UTC.
         let found = times(
             "30 2 * * *",
@@ -220,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_autumn_has_twice_counts_once() {
+    fn a_time_repeated_by_daylight_saving_runs_once() {
         // Berlin, 2027-10-31: 03:00 becomes 02:00 again.
         let found = times(
             "30 2 * * *",
@@ -232,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn each_half_hour_is_half_an_hour_also_when_clocks_change() {
+    fn a_half_hourly_schedule_keeps_its_interval_across_clock_changes() {
         for (zone, from, to) in [
             (
                 "Europe/Berlin",
@@ -258,7 +264,7 @@ mod tests {
 
     /// Zones with odd rules: summer time during Ramadan, of half an hour, at midnight, a day that was left out.
     #[test]
-    fn each_minute_of_ten_days_around_each_odd_change_comes_once() {
+    fn every_minute_runs_once_across_unusual_clock_changes() {
         for (zone, day) in [
             ("Africa/Casablanca", "2027-02-03T00:00:00Z"),
             ("Australia/Lord_Howe", "2027-04-01T00:00:00Z"),
@@ -267,10 +273,10 @@ mod tests {
             ("Pacific/Apia", "2011-12-25T00:00:00Z"),
             ("Asia/Kathmandu", "2027-01-01T00:00:00Z"),
         ] {
-            let timing = Timing::cron("* * * * *", zone).expect("a time");
-            let mut now = second(day);
+            let timing = Timing::cron("* * * * *", zone).expect("a valid expression");
+            let mut now = unix_time(day);
             for _ in 0..10 * 24 * 60 {
-                let next = timing.after(now).expect("a time").expect("it goes on");
+                let next = timing.next_after(now).expect("a time").expect("a next run");
                 assert_eq!(next, now + 60, "{zone}");
                 now = next;
             }
@@ -278,17 +284,17 @@ mod tests {
     }
 
     #[test]
-    fn a_daily_time_comes_once_a_day_for_a_hundred_years() {
+    fn a_daily_schedule_runs_once_a_day_for_a_hundred_years() {
         for zone in [
             "Europe/Berlin",
             "America/New_York",
             "Africa/Casablanca",
             "UTC",
         ] {
-            let timing = Timing::cron("30 2 * * *", zone).expect("a time");
-            let mut now = second("2027-01-01T12:00:00Z");
+            let timing = Timing::cron("30 2 * * *", zone).expect("a valid expression");
+            let mut now = unix_time("2027-01-01T12:00:00Z");
             for day in 0..36_500 {
-                let next = timing.after(now).expect("a time").expect("it goes on");
+                let next = timing.next_after(now).expect("a time").expect("a next run");
                 let hours = (next - now) / 3_600;
                 assert!(
                     day == 0 || (22..=26).contains(&hours),
@@ -300,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused_with_its_reason() {
+    fn invalid_timings_are_rejected_with_a_reason() {
         for (cron, zone) in [
             ("", "UTC"),
             ("* * * *", "UTC"),
@@ -315,18 +321,18 @@ mod tests {
             assert!(!refused.to_string().is_empty());
         }
         assert!(Timing::at("tomorrow").is_err());
-        let daily = Timing::cron("@daily", "europe/berlin").expect("a time");
+        let daily = Timing::cron("@daily", "europe/berlin").expect("a valid expression");
         assert!(matches!(daily, Timing::Cron { zone, .. } if zone == "Europe/Berlin"));
     }
 
     #[test]
     fn local_times_use_the_offset_of_their_date() {
-        let at = second("2027-07-04T07:00:00Z");
+        let at = unix_time("2027-07-04T07:00:00Z");
         assert_eq!(
             Timing::at_local("2027-07-04 09:00", "Europe/Berlin"),
             Ok(Timing::At { at })
         );
-        let daily = Timing::cron("0 9 * * *", "Europe/Berlin").expect("a time");
+        let daily = Timing::cron("0 9 * * *", "Europe/Berlin").expect("a valid expression");
         assert_eq!(
             daily.local_time(at).as_deref(),
             Some("2027-07-04T09:00:00+02:00")
@@ -334,10 +340,10 @@ mod tests {
     }
 
     #[test]
-    fn one_moment_comes_once() {
-        let timing = Timing::at("2027-01-04T09:00:00+01:00").expect("a moment");
-        let at = second("2027-01-04T08:00:00Z");
-        assert_eq!(timing.after(at - 1), Ok(Some(at)));
-        assert_eq!(timing.after(at), Ok(None));
+    fn a_one_time_schedule_runs_once() {
+        let timing = Timing::at("2027-01-04T09:00:00+01:00").expect("a valid timestamp");
+        let at = unix_time("2027-01-04T08:00:00Z");
+        assert_eq!(timing.next_after(at - 1), Ok(Some(at)));
+        assert_eq!(timing.next_after(at), Ok(None));
     }
 }

@@ -4,29 +4,32 @@
 //! commits with the document, as its `pending_url`. The request then moves the URL to the queue; if it is
 //! interrupted, the scheduler does so before the next run.
 
-use trellis_node::{CommandError, Core};
-use trellis_queue::managed::{DocumentKind, Refusal, ReplaceDocument, SetQueue};
+use trellis_node::{CommandError, DataPlane};
+use trellis_queue::managed::{DocumentKind, QueueError, ReplaceDocument, SetQueue};
 use trellis_types::TubeName;
 
 use super::Schedule;
-use crate::{Kind, Notes};
+use crate::{Annotations, DeliveryKind};
 
 /// How often the change is attempted when it conflicts with concurrent ones.
 const ATTEMPTS_MAX: usize = 5;
 
-pub(crate) async fn finish_url_change(core: &Core, name: &str) -> Result<(), CommandError> {
+pub(crate) async fn finish_url_change(
+    data_plane: &DataPlane,
+    name: &str,
+) -> Result<(), CommandError> {
     for _ in 0..ATTEMPTS_MAX {
-        match attempt(core, name).await {
-            Err(CommandError::Refused(Refusal::Conflict(_))) => {}
+        match try_url_change(data_plane, name).await {
+            Err(CommandError::Refused(QueueError::Conflict(_))) => {}
             result => return result,
         }
     }
-    Err(Refusal::Conflict(0).into())
+    Err(QueueError::Conflict(0).into())
 }
 
-async fn attempt(core: &Core, name: &str) -> Result<(), CommandError> {
+async fn try_url_change(data_plane: &DataPlane, name: &str) -> Result<(), CommandError> {
     // Both come from one state, so the queue's version keeps this from undoing a later change.
-    let found = core.look(|machine| {
+    let found = data_plane.with_machine(|machine| {
         let document = machine.document(DocumentKind::Schedule, name)?;
         let mut schedule = Schedule::read(&document.value)?;
         let url = schedule.pending_url.take()?;
@@ -42,8 +45,12 @@ async fn attempt(core: &Core, name: &str) -> Result<(), CommandError> {
         return Ok(());
     };
     if let Some((tube, queue)) = queue {
-        let mut notes = Notes::read(&queue.notes);
-        if let Some(consumer) = notes.consumer.as_mut().filter(|it| it.kind == Kind::Url) {
+        let mut annotations = Annotations::read(&queue.annotations);
+        if let Some(consumer) = annotations
+            .consumer
+            .as_mut()
+            .filter(|stored| stored.kind == DeliveryKind::Url)
+        {
             consumer.url = url;
             consumer.stopped = None;
             // This also gives the queue a new version when the URL is the same.
@@ -53,9 +60,9 @@ async fn attempt(core: &Core, name: &str) -> Result<(), CommandError> {
                 version: Some(queue.version),
                 policy: queue.policy,
                 salt: 0,
-                notes: notes.to_bytes().into(),
+                annotations: annotations.to_bytes().into(),
             };
-            core.execute(set).await?;
+            data_plane.execute(set).await?;
         }
     }
     let replace = ReplaceDocument {
@@ -65,5 +72,5 @@ async fn attempt(core: &Core, name: &str) -> Result<(), CommandError> {
         value: Some(schedule.to_bytes()),
         send: None,
     };
-    core.execute(replace).await.map(drop)
+    data_plane.execute(replace).await.map(drop)
 }

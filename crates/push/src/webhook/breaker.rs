@@ -13,22 +13,22 @@ use tokio::time::Instant;
 use trellis_types::JobId;
 
 /// The number of different messages that must fail in a row to open the breaker.
-const OPEN_AFTER: usize = 5;
+const OPEN_AFTER_FAILURES: usize = 5;
 /// The first pause after the breaker opens. It doubles with each round of trials.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The longest pause, and the longest delay of a message whose failure does not count.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The delay before the first sweep and between sweeps. A sweep gives every untried message a trial.
-const SWEEP_AFTER: Duration = Duration::from_secs(15);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
 /// A receiver that reports itself unavailable for this many different messages is taken to be down for all.
 const UNAVAILABLE_TRIALS_MAX: usize = 200;
 /// The maximum number of previously failed messages in one round of trials.
 const REPEATED_TRIALS_MAX: usize = 10;
 /// A message is at fault once successes of other messages have separated its failures this many times. A
 /// single separation could mean two outages.
-const SEPARATIONS: u32 = 2;
+const SEPARATIONS_FOR_BLAME: u32 = 2;
 /// The maximum number of failed messages in the history.
-const HISTORY_MAX: usize = 1_000;
+const TRACKED_MESSAGES_MAX: usize = 1_000;
 /// After this long without a failure, the next one starts a new outage.
 const OUTAGE_GAP: Duration = Duration::from_secs(300);
 
@@ -52,7 +52,7 @@ pub(crate) enum FailureKind {
 pub(crate) struct Failure {
     pub(crate) job: JobId,
     /// When the request was sent.
-    pub(crate) sent: Instant,
+    pub(crate) sent_at: Instant,
     /// Whether an earlier failure has been counted against it.
     pub(crate) is_retry: bool,
     pub(crate) kind: FailureKind,
@@ -81,7 +81,7 @@ pub(crate) struct CircuitBreaker {
     last_failure: Option<(Instant, u64)>,
     /// The messages that have failed since the last success. Cleared when the breaker opens.
     failing: BTreeSet<JobId>,
-    history: BTreeMap<JobId, History>,
+    failed_messages: BTreeMap<JobId, MessageFailures>,
     outage: Option<Outage>,
     last_kind: Option<FailureKind>,
     /// The length and end of the current pause, while the breaker is open.
@@ -94,13 +94,13 @@ pub(crate) struct CircuitBreaker {
 }
 
 #[derive(Debug)]
-struct History {
+struct MessageFailures {
     failures: u32,
     separations: u32,
     /// The time of the last failure.
-    last: Instant,
+    last_failure: Instant,
     /// The time of the last failure other than a 429.
-    last_suspect: Option<Instant>,
+    last_unthrottled_failure: Option<Instant>,
     /// The time of the first 429.
     throttled_since: Option<Instant>,
 }
@@ -109,7 +109,7 @@ struct History {
 struct Outage {
     since: Instant,
     /// The time of the latest failure plus its `Retry-After`.
-    last: Instant,
+    active_until: Instant,
     done: u64,
 }
 
@@ -140,7 +140,7 @@ impl CircuitBreaker {
     /// Starts the next pause. It does not wait for the trial's result, because the receiver may hang.
     pub(crate) fn start_round(&mut self, now: Instant) {
         if matches!(self.permission(now), Permission::Trials(2..)) {
-            self.sweep_at = Some(now + SWEEP_AFTER);
+            self.sweep_at = Some(now + SWEEP_INTERVAL);
         }
         if let Some((pause, until)) = &mut self.open {
             *pause = (*pause * 2).min(PAUSE_MAX);
@@ -165,14 +165,19 @@ impl CircuitBreaker {
         candidates: Vec<(JobId, u32)>,
         limit: usize,
     ) -> Vec<(JobId, u32)> {
-        let last_tried = |job: &JobId| self.history.get(job).map(|it| it.last);
+        let last_tried = |job: &JobId| {
+            self.failed_messages
+                .get(job)
+                .map(|record| record.last_failure)
+        };
         let is_untried = |(job, attempts): &(JobId, u32)| {
-            *attempts == 0 || (self.history.len() < HISTORY_MAX && last_tried(job).is_none())
+            *attempts == 0
+                || (self.failed_messages.len() < TRACKED_MESSAGES_MAX && last_tried(job).is_none())
         };
         let (untried, mut tried): (Vec<_>, Vec<_>) = candidates.into_iter().partition(is_untried);
         // Alternate between both ends, because failing messages tend to be adjacent.
         let mut untried = untried.into_iter();
-        let untried = (0..limit).map_while(|turn| match turn % 2 {
+        let untried = (0..limit).map_while(|index| match index % 2 {
             0 => untried.next_back(),
             _ => untried.next(),
         });
@@ -189,7 +194,7 @@ impl CircuitBreaker {
         if let Some((failed, successes)) = &mut self.last_failure {
             *successes += u64::from(sent > *failed);
         }
-        self.history.remove(&job);
+        self.failed_messages.remove(&job);
         self.failing.clear();
         self.outage = None;
         self.open = None;
@@ -205,18 +210,18 @@ impl CircuitBreaker {
     ) -> Option<Duration> {
         let Failure {
             job,
-            sent,
+            sent_at,
             is_retry,
             kind,
             retry_after,
             done,
         } = failure;
         if kind == FailureKind::Declined {
-            self.record_success(job, sent);
+            self.record_success(job, sent_at);
             return None;
         }
         self.last_failure = Some((now, 0));
-        let (failures, is_at_fault) = self.update_history(job, kind, grace, now);
+        let (failures, is_at_fault) = self.track_failure(job, kind, grace, now);
         let was_open = self.open.is_some();
         if is_at_fault && kind != FailureKind::Unreachable {
             return None;
@@ -224,20 +229,24 @@ impl CircuitBreaker {
         let retry_after = retry_after.unwrap_or_default();
         self.last_kind = Some(kind);
         self.failing.insert(job);
-        if was_open || self.failing.len() >= OPEN_AFTER {
+        if was_open || self.failing.len() >= OPEN_AFTER_FAILURES {
             self.open(retry_after, now);
         }
         if kind == FailureKind::ServerError && !was_open {
             return None;
         }
         // Once failures count, the queue's own backoff can make the gaps arbitrarily long.
-        let continues =
-            |it: &Outage| now < it.last + OUTAGE_GAP || (is_retry && it.since + grace <= it.last);
-        let ongoing = self.outage.filter(|it| it.done == done && continues(it));
-        let since = ongoing.map_or(now, |it| it.since);
+        let continues = |outage: &Outage| {
+            now < outage.active_until + OUTAGE_GAP
+                || (is_retry && outage.since + grace <= outage.active_until)
+        };
+        let ongoing = self
+            .outage
+            .filter(|outage| outage.done == done && continues(outage));
+        let since = ongoing.map_or(now, |outage| outage.since);
         self.outage = Some(Outage {
             since,
-            last: now + retry_after,
+            active_until: now + retry_after,
             done,
         });
         let backoff = Duration::from_secs(1 << failures.saturating_sub(1).min(5)).min(PAUSE_MAX);
@@ -247,7 +256,7 @@ impl CircuitBreaker {
     /// Opens the breaker for at least this long.
     pub(crate) fn open(&mut self, at_least: Duration, now: Instant) {
         if self.open.is_none() && self.sweep_at.is_none_or(|at| at + 2 * PAUSE_MAX < now) {
-            self.sweep_at = Some(now + SWEEP_AFTER);
+            self.sweep_at = Some(now + SWEEP_INTERVAL);
         }
         let (_, until) = self.open.get_or_insert((PAUSE_MIN, now + PAUSE_MIN));
         *until = (now + at_least).max(*until);
@@ -257,45 +266,48 @@ impl CircuitBreaker {
 
     /// Whether a message has failed on this node before.
     pub(crate) fn has_failed(&self, job: JobId) -> bool {
-        self.history.contains_key(&job)
+        self.failed_messages.contains_key(&job)
     }
 
     /// Adds a failure to the history. Returns how often the message has failed on this node, and whether it
     /// keeps failing while others succeed. With 429, that takes the whole grace period.
-    fn update_history(
+    fn track_failure(
         &mut self,
         job: JobId,
         kind: FailureKind,
         grace: Duration,
         now: Instant,
     ) -> (u32, bool) {
-        if self.history.len() >= HISTORY_MAX && !self.history.contains_key(&job) {
+        if self.failed_messages.len() >= TRACKED_MESSAGES_MAX
+            && !self.failed_messages.contains_key(&job)
+        {
             // Evicting recent entries would let a long cycle of failing messages escape for ever.
-            self.history.retain(|_, it| now < it.last + OUTAGE_GAP);
-            if self.history.len() >= HISTORY_MAX {
+            self.failed_messages
+                .retain(|_, tracked| now < tracked.last_failure + OUTAGE_GAP);
+            if self.failed_messages.len() >= TRACKED_MESSAGES_MAX {
                 return (u32::MAX, false);
             }
         }
-        let history = self.history.entry(job).or_insert(History {
+        let record = self.failed_messages.entry(job).or_insert(MessageFailures {
             failures: 0,
             separations: 0,
-            last: now,
-            last_suspect: None,
+            last_failure: now,
+            last_unthrottled_failure: None,
             throttled_since: None,
         });
-        history.failures = history.failures.saturating_add(1);
-        let previous = std::mem::replace(&mut history.last, now);
+        record.failures = record.failures.saturating_add(1);
+        let previous = std::mem::replace(&mut record.last_failure, now);
         if kind == FailureKind::Throttled {
-            let since = *history.throttled_since.get_or_insert(now);
+            let since = *record.throttled_since.get_or_insert(now);
             let is_at_fault = self.newest_success > Some(previous) && now >= since + grace;
-            return (history.failures, is_at_fault);
+            return (record.failures, is_at_fault);
         }
-        let previous = history.last_suspect.replace(now).unwrap_or(now);
+        let previous = record.last_unthrottled_failure.replace(now).unwrap_or(now);
         let is_separated = self.newest_success > Some(previous);
-        history.separations += u32::from(is_separated);
+        record.separations += u32::from(is_separated);
         (
-            history.failures,
-            is_separated && history.separations >= SEPARATIONS,
+            record.failures,
+            is_separated && record.separations >= SEPARATIONS_FOR_BLAME,
         )
     }
 }

@@ -11,7 +11,7 @@ const DELIVERIES_MIN: u64 = 16;
 /// The amount of memory from which a node allows [`DELIVERIES_MAX`].
 const FULL_MEMORY_BYTES: u64 = 4 << 30;
 /// The minimum charge for a body, which also bounds the number of reserved deliveries.
-const CHARGE_MIN: u32 = 12 * 1024;
+const CHARGE_MIN_BYTES: u32 = 12 * 1024;
 /// Batches fill at most this many of a node's deliveries. That saturates the CPU with fast receivers, and more would only
 /// cost connections and memory. Slow receivers get further messages one by one.
 const BATCHED_MAX: usize = 256;
@@ -41,7 +41,7 @@ impl BatchReservation {
 
     /// The total size of the bodies that is certain to fit.
     pub(crate) fn bytes_max(&self) -> u64 {
-        u64::from(self.messages()) * u64::from(CHARGE_MIN)
+        u64::from(self.messages()) * u64::from(CHARGE_MIN_BYTES)
     }
 
     /// Returns a delivery permit and a memory permit for each body, or `None` if they do not all fit.
@@ -51,7 +51,9 @@ impl BatchReservation {
     ) -> Option<Vec<(OwnedSemaphorePermit, OwnedSemaphorePermit)>> {
         bodies
             .map(|body_bytes| {
-                let memory = self.bytes.split(body_bytes.max(CHARGE_MIN) as usize)?;
+                let memory = self
+                    .bytes
+                    .split(body_bytes.max(CHARGE_MIN_BYTES) as usize)?;
                 Some((self.deliveries.split(1)?, memory))
             })
             .collect()
@@ -70,7 +72,7 @@ impl Capacity {
         let deliveries = deliveries.max(DELIVERIES_MIN) as usize;
         let pool_bytes = u32::try_from(memory_bytes / 64)
             .unwrap_or(u32::MAX)
-            .max(CHARGE_MIN);
+            .max(CHARGE_MIN_BYTES);
         Self {
             deliveries: Arc::new(Semaphore::new(deliveries)),
             reserved_bytes: Arc::new(Semaphore::new(pool_bytes as usize)),
@@ -82,7 +84,7 @@ impl Capacity {
 
     /// Reserves what is free now, for at least two and at most `wanted` messages. Queues that wait have precedence.
     pub(crate) fn try_reserve_batch(&self, wanted: u64) -> Option<BatchReservation> {
-        let bytes_each = 2 * CHARGE_MIN;
+        let bytes_each = 2 * CHARGE_MIN_BYTES;
         let free = (self
             .deliveries
             .available_permits()
@@ -112,7 +114,7 @@ impl Capacity {
             true => &self.reserved_bytes,
             false => &self.shared_bytes,
         };
-        let charge = body_bytes.clamp(CHARGE_MIN, self.pool_bytes);
+        let charge = body_bytes.clamp(CHARGE_MIN_BYTES, self.pool_bytes);
         Arc::clone(pool).acquire_many_owned(charge).await.ok()
     }
 }
@@ -154,10 +156,10 @@ mod tests {
         let mut batch = capacity.try_reserve_batch(10).expect("capacity");
         let largest = u32::try_from(batch.bytes_max()).expect("a small limit");
         let bodies = [0; 8].into_iter().chain([largest]);
-        let permits = batch.split(bodies).expect("room");
+        let permits = batch.split(bodies).expect("the bodies fit");
         drop(batch);
         assert_eq!(capacity.deliveries.available_permits(), 125 - permits.len());
-        let charged = (8 * CHARGE_MIN + largest) as usize;
+        let charged = (8 * CHARGE_MIN_BYTES + largest) as usize;
         assert_eq!(
             capacity.shared_bytes.available_permits(),
             (4 << 20) - charged

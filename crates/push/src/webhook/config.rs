@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use reqwest::Url;
-use trellis_queue::managed::Queue;
+use trellis_queue::managed::QueueConfig;
 use trellis_types::Seconds;
 
 use super::{headers::Headers, secret::Secret};
-use crate::notes::{Consumer, Kind, Notes};
+use crate::annotations::{Annotations, Consumer, DeliveryKind};
 
 /// One version of a webhook consumer. The URL is part of it because older releases set no version.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,8 +18,8 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     /// Returns `None` if this consumer receives no webhooks.
-    pub(crate) fn of(consumer: &Consumer) -> Option<Self> {
-        if consumer.kind != Kind::Url || consumer.stopped.is_some() {
+    pub(crate) fn from_consumer(consumer: &Consumer) -> Option<Self> {
+        if consumer.kind != DeliveryKind::Url || consumer.stopped.is_some() {
             return None;
         }
         Some(Self {
@@ -47,10 +47,10 @@ impl WebhookConfig {
         Duration::from_secs(self.timeout.0.into())
     }
 
-    pub(crate) fn of(queue: &Queue) -> Option<Self> {
-        let consumer = Notes::read(&queue.notes).consumer?;
+    pub(crate) fn from_queue(queue: &QueueConfig) -> Option<Self> {
+        let consumer = Annotations::read(&queue.annotations).consumer?;
         Some(Self {
-            endpoint: Endpoint::of(&consumer)?,
+            endpoint: Endpoint::from_consumer(&consumer)?,
             outage_grace: Duration::from_secs(consumer.outage_grace().into()),
             secrets: consumer.secrets,
             headers: consumer.headers,

@@ -20,9 +20,9 @@ const CONNECT_TIMEOUTS_MS: [u64; 4] = [10_000, 4_500, 1_900, 900];
 /// How long an idle connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of idle connections in a receiver's small pool. It covers the default concurrency.
-const SMALL_POOL: usize = 10;
+const SMALL_POOL_SIZE: usize = 10;
 /// The maximum number of idle connections in a receiver's large pool.
-const LARGE_POOL: usize = 256;
+const LARGE_POOL_SIZE: usize = 256;
 /// The maximum number of receivers that use a large pool.
 const LARGE_POOLS_MAX: usize = 4;
 /// When an unused large pool is certain to be empty. The client checks for idle connections once per [`IDLE_TIMEOUT`].
@@ -33,7 +33,7 @@ pub(super) struct Connections {
     secure: Vec<Clients>,
     /// Used for `http` URLs, which may only point to networks in `push_allow`.
     plain: Vec<Clients>,
-    load: Mutex<Load>,
+    usage: Mutex<PoolUsage>,
 }
 
 /// The clients with one connect timeout.
@@ -49,10 +49,10 @@ impl Connections {
         lookup: &Lookup,
         tls: &ClientConfig,
     ) -> reqwest::Result<Self> {
-        let client = |plain: bool, connect_timeout: Duration, idle_max: usize| {
+        let client = |is_plain_http: bool, connect_timeout: Duration, idle_max: usize| {
             let resolver = PolicyResolver {
                 policy: policy.clone(),
-                plain,
+                is_plain_http,
                 lookup: Arc::clone(lookup),
             };
             Client::builder()
@@ -68,14 +68,14 @@ impl Connections {
                 .pool_max_idle_per_host(idle_max)
                 .build()
         };
-        let clients = |plain| -> reqwest::Result<Vec<Clients>> {
+        let clients = |is_plain_http| -> reqwest::Result<Vec<Clients>> {
             let timeouts = CONNECT_TIMEOUTS_MS.into_iter().map(Duration::from_millis);
             timeouts
                 .map(|connect_timeout| {
                     Ok(Clients {
                         connect_timeout,
-                        small: client(plain, connect_timeout, SMALL_POOL)?,
-                        large: client(plain, connect_timeout, LARGE_POOL)?,
+                        small: client(is_plain_http, connect_timeout, SMALL_POOL_SIZE)?,
+                        large: client(is_plain_http, connect_timeout, LARGE_POOL_SIZE)?,
                     })
                 })
                 .collect()
@@ -83,7 +83,7 @@ impl Connections {
         Ok(Self {
             secure: clients(false)?,
             plain: clients(true)?,
-            load: Mutex::default(),
+            usage: Mutex::default(),
         })
     }
 
@@ -95,9 +95,9 @@ impl Connections {
     ) -> reqwest::Result<Response> {
         let request = Request::try_from(request)?;
         let (clients, receiver) = self.select(request.url(), timeout);
-        let uses_large_pool = self.load.lock().start(&receiver, Instant::now());
+        let uses_large_pool = self.usage.lock().start(&receiver, Instant::now());
         let _in_flight = InFlight {
-            load: &self.load,
+            usage: &self.usage,
             receiver,
             uses_large_pool,
         };
@@ -112,21 +112,23 @@ impl Connections {
     pub(super) fn pool_size(&self, url: &Url, timeout: Duration) -> usize {
         let (_, receiver) = self.select(url, timeout);
         match self
-            .load
+            .usage
             .lock()
             .may_use_large_pool(&receiver, Instant::now())
         {
-            true => LARGE_POOL,
-            false => SMALL_POOL,
+            true => LARGE_POOL_SIZE,
+            false => SMALL_POOL_SIZE,
         }
     }
 
-    fn select(&self, url: &Url, timeout: Duration) -> (&Clients, Receiver) {
+    fn select(&self, url: &Url, timeout: Duration) -> (&Clients, PoolKey) {
         let all = match url.scheme() {
             "http" => &self.plain,
             _ => &self.secure,
         };
-        let fitting = all.iter().find(|it| it.connect_timeout < timeout);
+        let fitting = all
+            .iter()
+            .find(|candidate| candidate.connect_timeout < timeout);
         let clients = fitting.unwrap_or(&all[0]);
         (
             clients,
@@ -136,35 +138,36 @@ impl Connections {
 }
 
 /// The host and port of a URL, and the connect timeout, because each timeout has its own pools.
-type Receiver = (String, Duration);
+type PoolKey = (String, Duration);
 
 /// Decides which pool a request uses.
 #[derive(Default)]
-struct Load {
-    in_flight: HashMap<Receiver, usize>,
+struct PoolUsage {
+    in_flight: HashMap<PoolKey, usize>,
     /// The receivers that have a large pool, and when they last used it.
-    large_pools: HashMap<Receiver, Instant>,
+    large_pools: HashMap<PoolKey, Instant>,
 }
 
-impl Load {
-    fn may_use_large_pool(&mut self, receiver: &Receiver, now: Instant) -> bool {
+impl PoolUsage {
+    fn may_use_large_pool(&mut self, receiver: &PoolKey, now: Instant) -> bool {
         let pools = &mut self.large_pools;
         pools.retain(|_, used| now - *used < LARGE_POOL_EXPIRY);
         pools.len() < LARGE_POOLS_MAX || pools.contains_key(receiver)
     }
 
     /// Counts a request, and returns whether it uses the large pool.
-    fn start(&mut self, receiver: &Receiver, now: Instant) -> bool {
+    fn start(&mut self, receiver: &PoolKey, now: Instant) -> bool {
         let in_flight = self.in_flight.entry(receiver.clone()).or_default();
         *in_flight += 1;
-        let uses_large_pool = *in_flight > SMALL_POOL && self.may_use_large_pool(receiver, now);
+        let uses_large_pool =
+            *in_flight > SMALL_POOL_SIZE && self.may_use_large_pool(receiver, now);
         if uses_large_pool {
             self.large_pools.insert(receiver.clone(), now);
         }
         uses_large_pool
     }
 
-    fn end(&mut self, receiver: &Receiver, used_large_pool: bool, now: Instant) {
+    fn end(&mut self, receiver: &PoolKey, used_large_pool: bool, now: Instant) {
         if used_large_pool && let Some(used) = self.large_pools.get_mut(receiver) {
             *used = now;
         }
@@ -177,15 +180,15 @@ impl Load {
 
 /// Counts a request until it ends or is cancelled.
 struct InFlight<'a> {
-    load: &'a Mutex<Load>,
-    receiver: Receiver,
+    usage: &'a Mutex<PoolUsage>,
+    receiver: PoolKey,
     uses_large_pool: bool,
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        let mut load = self.load.lock();
-        load.end(&self.receiver, self.uses_large_pool, Instant::now());
+        let mut usage = self.usage.lock();
+        usage.end(&self.receiver, self.uses_large_pool, Instant::now());
     }
 }
 
@@ -194,28 +197,28 @@ mod tests {
     use super::*;
 
     /// Sends 12 more concurrent requests than fit the small pool, and returns how many used the large pool.
-    fn burst(load: &mut Load, host: usize, now: Instant) -> usize {
+    fn burst(usage: &mut PoolUsage, host: usize, now: Instant) -> usize {
         let receiver = (format!("{host}.example"), Duration::ZERO);
-        let requests: Vec<_> = (0..SMALL_POOL + 12)
-            .map(|_| load.start(&receiver, now))
+        let requests: Vec<_> = (0..SMALL_POOL_SIZE + 12)
+            .map(|_| usage.start(&receiver, now))
             .collect();
         for is_large in &requests {
-            load.end(&receiver, *is_large, now);
+            usage.end(&receiver, *is_large, now);
         }
         requests.into_iter().filter(|is_large| *is_large).count()
     }
 
     #[test]
     fn only_a_few_receivers_have_a_large_pool_at_a_time() {
-        let (mut load, start) = (Load::default(), Instant::now());
-        let large: Vec<_> = (0..6).map(|host| burst(&mut load, host, start)).collect();
+        let (mut usage, start) = (PoolUsage::default(), Instant::now());
+        let large: Vec<_> = (0..6).map(|host| burst(&mut usage, host, start)).collect();
         assert_eq!(large, [12, 12, 12, 12, 0, 0]);
-        assert_eq!(burst(&mut load, 0, start + LARGE_POOL_EXPIRY / 2), 12);
+        assert_eq!(burst(&mut usage, 0, start + LARGE_POOL_EXPIRY / 2), 12);
 
         // The connections of three receivers have expired.
         let later = start + LARGE_POOL_EXPIRY;
-        let large: Vec<_> = (4..8).map(|host| burst(&mut load, host, later)).collect();
+        let large: Vec<_> = (4..8).map(|host| burst(&mut usage, host, later)).collect();
         assert_eq!(large, [12, 12, 12, 0]);
-        assert!(load.in_flight.is_empty());
+        assert!(usage.in_flight.is_empty());
     }
 }

@@ -19,7 +19,7 @@ use super::{
     connections::Connections,
     redact,
     secret::sign,
-    url_policy::{AddressRefused, Lookup, UrlPolicy},
+    url_policy::{Lookup, UrlPolicy, UrlPolicyError},
 };
 
 /// The maximum number of bytes read from a response body.
@@ -40,7 +40,7 @@ pub type Transport =
 
 /// The HTTP client for webhooks. Clones share their connections.
 #[derive(Clone)]
-pub(crate) struct Sender {
+pub(crate) struct WebhookClient {
     pub(crate) policy: UrlPolicy,
     route: Route,
 }
@@ -74,7 +74,7 @@ pub(crate) enum DeliveryOutcome {
         /// A human-readable description.
         error: String,
         /// The delay that the receiver requested with `Retry-After`.
-        pause: Option<Duration>,
+        retry_after: Option<Duration>,
         kind: FailureKind,
     },
     /// The receiver rejected this message permanently.
@@ -88,7 +88,7 @@ pub(crate) enum DeliveryOutcome {
     Refused(String),
 }
 
-impl Sender {
+impl WebhookClient {
     pub(crate) fn new(policy: UrlPolicy, lookup: &Lookup) -> Result<Self, String> {
         let tls = trellis_tls::outgoing().or_else(|error| {
             tracing::warn!(
@@ -137,7 +137,7 @@ impl Sender {
             return DeliveryOutcome::Refused(refused.to_string());
         }
         let id = format!("{}msg_{}", config.id_prefix, webhook.job);
-        let kind = match serde_json::from_slice::<serde::de::IgnoredAny>(&webhook.body) {
+        let content_type = match serde_json::from_slice::<serde::de::IgnoredAny>(&webhook.body) {
             Ok(_) => "application/json",
             Err(_) => "application/octet-stream",
         };
@@ -153,7 +153,7 @@ impl Sender {
             request = request.header(TRACEPARENT, trace);
         }
         let request = request
-            .header(header::CONTENT_TYPE, kind)
+            .header(header::CONTENT_TYPE, content_type)
             .header("webhook-id", id)
             .header("webhook-timestamp", webhook.now)
             .header("webhook-signature", signature)
@@ -175,7 +175,7 @@ impl Sender {
         match tokio::time::timeout(timeout, exchange).await {
             Err(_) => DeliveryOutcome::Failed {
                 error: format!("no response within {} s", timeout.as_secs()),
-                pause: None,
+                retry_after: None,
                 kind: FailureKind::ServerError,
             },
             Ok(Err(error)) => classify_error(&error),
@@ -232,7 +232,7 @@ fn classify_response(
     }
     DeliveryOutcome::Failed {
         error,
-        pause: retry_after.and_then(|text| parse_retry_after(text, now)),
+        retry_after: retry_after.and_then(|text| parse_retry_after(text, now)),
         kind: match status.as_u16() {
             429 => FailureKind::Throttled,
             502..=504 => FailureKind::Unavailable,
@@ -266,14 +266,14 @@ fn parse_date(text: &str) -> Option<u64> {
 fn classify_error(error: &reqwest::Error) -> DeliveryOutcome {
     let mut cause: Option<&(dyn Error + 'static)> = Some(error);
     while let Some(error) = cause {
-        if let Some(refused) = error.downcast_ref::<AddressRefused>() {
+        if let Some(refused) = error.downcast_ref::<UrlPolicyError>() {
             return DeliveryOutcome::Refused(refused.to_string());
         }
         cause = error.source();
     }
     DeliveryOutcome::Failed {
         error: to_error_line(&describe_error(error)),
-        pause: None,
+        retry_after: None,
         kind: match error.is_connect() {
             true => FailureKind::Unreachable,
             false => FailureKind::Unavailable,
@@ -287,17 +287,17 @@ fn describe_error(error: &reqwest::Error) -> String {
     while let Some(cause) = last.source() {
         last = cause;
     }
-    let what = match () {
+    let summary = match () {
         () if error.is_connect() => "cannot connect",
         () if error.is_builder() => "cannot create the HTTP client",
         () => "connection lost",
     };
     match std::ptr::addr_eq(last, error) {
-        true => what.to_owned(),
+        true => summary.to_owned(),
         false => {
             let cause = last.to_string();
             format!(
-                "{what}: {}",
+                "{summary}: {}",
                 explain_certificate_error(&cause).unwrap_or(&cause)
             )
         }
@@ -347,22 +347,22 @@ async fn read_body_prefix(mut response: Response) -> Vec<u8> {
 
 /// Reduces text to one line that fits in the attributes of a message.
 fn to_error_line(text: &str) -> String {
-    let mut short = String::new();
-    for word in text.split(|letter: char| letter.is_whitespace() || letter.is_control()) {
+    let mut line = String::new();
+    for word in text.split(|character: char| character.is_whitespace() || character.is_control()) {
         if word.is_empty() {
             continue;
         }
-        if !short.is_empty() {
-            short.push(' ');
+        if !line.is_empty() {
+            line.push(' ');
         }
-        short.push_str(word);
-        if short.len() > limits::ERROR_BYTES_MAX {
+        line.push_str(word);
+        if line.len() > limits::ERROR_BYTES_MAX {
             break;
         }
     }
-    let end = short.floor_char_boundary(limits::ERROR_BYTES_MAX);
-    short.truncate(end);
-    short
+    let end = line.floor_char_boundary(limits::ERROR_BYTES_MAX);
+    line.truncate(end);
+    line
 }
 
 #[cfg(test)]
@@ -371,7 +371,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        notes::{Consumer, Kind},
+        annotations::{Consumer, DeliveryKind},
         webhook::{Endpoint, Headers},
     };
 
@@ -405,18 +405,20 @@ mod tests {
 
     #[test]
     fn retry_after_accepts_seconds_or_a_date() {
-        let pause = |text| match classify(503, Some(text), None) {
-            DeliveryOutcome::Failed { pause, .. } => pause.map(|pause| pause.as_secs()),
+        let retry_after = |text| match classify(503, Some(text), None) {
+            DeliveryOutcome::Failed { retry_after, .. } => {
+                retry_after.map(|retry_after| retry_after.as_secs())
+            }
             _ => None,
         };
-        assert_eq!(pause("120"), Some(120));
-        assert_eq!(pause("99999999"), Some(RETRY_AFTER_SECONDS_MAX));
-        assert_eq!(pause("Sun, 06 Nov 1994 08:50:37 GMT"), Some(60));
-        assert_eq!(pause("Sun, 06 Nov 1994 08:00:00 GMT"), Some(0));
-        assert_eq!(pause("Sunday, 06-Nov-94 08:50:37 GMT"), Some(60));
-        assert_eq!(pause("Sun Nov  6 08:50:37 1994"), Some(60));
-        assert_eq!(pause("Sun, 06 Nov 1994 09:50:37 +0100"), Some(60));
-        assert_eq!(pause("soon"), None);
+        assert_eq!(retry_after("120"), Some(120));
+        assert_eq!(retry_after("99999999"), Some(RETRY_AFTER_SECONDS_MAX));
+        assert_eq!(retry_after("Sun, 06 Nov 1994 08:50:37 GMT"), Some(60));
+        assert_eq!(retry_after("Sun, 06 Nov 1994 08:00:00 GMT"), Some(0));
+        assert_eq!(retry_after("Sunday, 06-Nov-94 08:50:37 GMT"), Some(60));
+        assert_eq!(retry_after("Sun Nov  6 08:50:37 1994"), Some(60));
+        assert_eq!(retry_after("Sun, 06 Nov 1994 09:50:37 +0100"), Some(60));
+        assert_eq!(retry_after("soon"), None);
     }
 
     #[test]
@@ -433,11 +435,11 @@ mod tests {
         assert_eq!(explain_certificate_error("connection refused"), None);
     }
 
-    async fn send_to(sender: &Sender, url: &str) -> DeliveryOutcome {
-        let mut consumer = Consumer::new(Kind::Url);
+    async fn send_to(sender: &WebhookClient, url: &str) -> DeliveryOutcome {
+        let mut consumer = Consumer::new(DeliveryKind::Url);
         url.clone_into(&mut consumer.url);
         let config = WebhookConfig {
-            endpoint: Endpoint::of(&consumer).expect("a URL"),
+            endpoint: Endpoint::from_consumer(&consumer).expect("a URL"),
             secrets: Vec::new(),
             headers: Headers::default(),
             id_prefix: String::new(),
@@ -466,7 +468,7 @@ mod tests {
             let response = response.body(Bytes::new()).expect("a response");
             Box::pin(async move { response })
         });
-        let sender = Sender::with_transport(UrlPolicy::default(), transport);
+        let sender = WebhookClient::with_transport(UrlPolicy::default(), transport);
         let outcome = send_to(&sender, "https://hooks.example/in?key=1").await;
         assert!(
             matches!(&outcome, DeliveryOutcome::Failed { error, .. } if error.ends_with("Location: /in/")),
@@ -499,7 +501,8 @@ mod tests {
             Ok(())
         });
         let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
-        let sender = Sender::new(policy, &crate::webhook::system_lookup()).expect("a client");
+        let sender =
+            WebhookClient::new(policy, &crate::webhook::system_lookup()).expect("a client");
         for _ in 0..2 {
             assert_eq!(send_to(&sender, &url).await, DeliveryOutcome::Done);
             // The connection returns to the pool in a task of its own.
@@ -522,7 +525,8 @@ mod tests {
             std::io::Result::Ok(stream)
         });
         let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
-        let sender = Sender::new(policy, &crate::webhook::system_lookup()).expect("a client");
+        let sender =
+            WebhookClient::new(policy, &crate::webhook::system_lookup()).expect("a client");
         let outcome = send_to(&sender, &url).await;
         assert!(
             matches!(
@@ -543,13 +547,16 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("a socket");
         let port = listener.local_addr().expect("an address").port();
-        let here: Lookup = Arc::new(|_| Box::pin(async { Ok(vec![[127, 0, 0, 1].into()]) }));
-        let sender = Sender::new(UrlPolicy::default(), &here).expect("a client");
+        let loopback: Lookup = Arc::new(|_| Box::pin(async { Ok(vec![[127, 0, 0, 1].into()]) }));
+        let sender = WebhookClient::new(UrlPolicy::default(), &loopback).expect("a client");
         let outcome = send_to(&sender, &format!("https://hooks.example:{port}/")).await;
         assert!(
-            matches!(&outcome, DeliveryOutcome::Refused(why) if why.contains("127.0.0.1")),
+            matches!(&outcome, DeliveryOutcome::Refused(reason) if reason.contains("127.0.0.1")),
             "{outcome:?}"
         );
-        assert!(listener.accept().is_err(), "somebody connected");
+        assert!(
+            listener.accept().is_err(),
+            "the client connected to a forbidden address"
+        );
     }
 }

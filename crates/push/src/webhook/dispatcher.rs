@@ -8,16 +8,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::task::TaskTracker;
-use trellis_node::{Core, Node, Worker};
-use trellis_queue::managed::Queue;
+use trellis_node::{DataPlane, Node, Worker};
+use trellis_queue::managed::QueueConfig;
 use trellis_types::TubeName;
 
 use super::{
-    capacity::Capacity, config::WebhookConfig, delivery::Sender, queue_worker::QueueWorker,
+    capacity::Capacity, config::WebhookConfig, delivery::WebhookClient, queue_worker::QueueWorker,
 };
 use crate::{
     metrics::PushMetrics,
-    outgoing::{self, Outgoing},
+    outgoing::{self, OutgoingMode},
 };
 
 /// The interval between checks for changed queue settings.
@@ -27,44 +27,44 @@ const IDLE_SESSIONS_MAX: usize = 256;
 
 /// The state that all queue workers share.
 pub(crate) struct Shared {
-    pub(crate) core: Core,
+    pub(crate) data_plane: DataPlane,
     node: Node,
-    pub(crate) sender: Sender,
+    pub(crate) sender: WebhookClient,
     pub(crate) capacity: Capacity,
     pub(crate) metrics: PushMetrics,
     /// All tasks that pull or deliver messages.
     pub(crate) tasks: TaskTracker,
     /// Idle sessions. All queues share one pool, because sessions count against the limit on HTTP requests.
-    idle: Mutex<Vec<Worker>>,
+    idle_sessions: Mutex<Vec<Worker>>,
 }
 
 impl Shared {
     /// Returns an idle or new session, or `None` if this node is not serving.
     pub(crate) fn session(&self) -> Option<Worker> {
-        let idle = self.idle.lock().pop();
-        idle.or_else(|| self.core.worker().ok())
+        let idle = self.idle_sessions.lock().pop();
+        idle.or_else(|| self.data_plane.worker().ok())
     }
 
     /// Keeps a session that holds no messages.
     pub(crate) fn reuse_session(&self, session: Worker) {
-        let mut idle = self.idle.lock();
+        let mut idle = self.idle_sessions.lock();
         if idle.len() < IDLE_SESSIONS_MAX {
             idle.push(session);
         }
     }
 
     pub(crate) fn close_idle_sessions(&self) {
-        drop(std::mem::take(&mut *self.idle.lock()));
+        drop(std::mem::take(&mut *self.idle_sessions.lock()));
     }
 
     /// Returns the locally applied configuration of a queue, or `None` if nothing may be sent.
     pub(crate) fn config(&self, name: &TubeName) -> Option<WebhookConfig> {
-        let cluster = self.node.members().cluster().unwrap_or_default();
-        let queue = self.core.look(|machine| {
+        let cluster_id = self.node.cluster().cluster_id().unwrap_or_default();
+        let queue = self.data_plane.with_machine(|machine| {
             let (queue, _) = machine.settings(name)?;
-            (outgoing::state(machine, &cluster) == Outgoing::On).then(|| queue.clone())
+            (outgoing::mode(machine, &cluster_id) == OutgoingMode::On).then(|| queue.clone())
         });
-        WebhookConfig::of(&queue??)
+        WebhookConfig::from_queue(&queue??)
     }
 }
 
@@ -78,21 +78,26 @@ pub(crate) struct Dispatcher {
 struct WorkerHandle {
     queue_worker: Arc<QueueWorker>,
     /// The settings that `config` was parsed from. Their text is shared with the state machine.
-    settings: Queue,
+    settings: QueueConfig,
     /// Shared with the worker, because the memory limit allows for only one parsed copy.
     config: watch::Sender<Option<Arc<WebhookConfig>>>,
 }
 
 impl Dispatcher {
-    pub(crate) fn new(node: Node, sender: Sender, metrics: PushMetrics, memory_bytes: u64) -> Self {
+    pub(crate) fn new(
+        node: Node,
+        sender: WebhookClient,
+        metrics: PushMetrics,
+        memory_bytes: u64,
+    ) -> Self {
         let shared = Shared {
-            core: node.core().clone(),
+            data_plane: node.data_plane().clone(),
             node,
             sender,
             capacity: Capacity::new(memory_bytes),
             metrics,
             tasks: TaskTracker::new(),
-            idle: Mutex::default(),
+            idle_sessions: Mutex::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -103,13 +108,13 @@ impl Dispatcher {
     /// Follows the queue settings until `stop` is set, then stops the workers and waits for deliveries in
     /// flight.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let mut seen = Vec::new();
+        let mut last_versions = Vec::new();
         while !*stop.borrow_and_update() {
-            if let Some(queues) = self.changed_queues(&mut seen) {
+            if let Some(queues) = self.changed_queues(&mut last_versions) {
                 self.reconcile(queues);
             }
             let blocked = i64::try_from(self.blocked_count()).unwrap_or(i64::MAX);
-            self.shared.metrics.resting.set(blocked);
+            self.shared.metrics.open_breakers.set(blocked);
             let _ = tokio::time::timeout(POLL_INTERVAL, stop.changed()).await;
         }
         self.reconcile(BTreeMap::new());
@@ -119,25 +124,30 @@ impl Dispatcher {
 
     /// Returns the settings of every queue that may have an active webhook, or `None` if the versions that they
     /// depend on still equal `seen`.
-    fn changed_queues(&self, seen: &mut Vec<u64>) -> Option<BTreeMap<TubeName, Queue>> {
-        let cluster = self.shared.node.members().cluster().unwrap_or_default();
-        let found = self.shared.core.look(|machine| {
-            let is_paused = outgoing::state(machine, &cluster) != Outgoing::On;
-            let versions = machine.noted().map(|(_, queue)| queue.version);
+    fn changed_queues(
+        &self,
+        last_versions: &mut Vec<u64>,
+    ) -> Option<BTreeMap<TubeName, QueueConfig>> {
+        let cluster_id = self.shared.node.cluster().cluster_id().unwrap_or_default();
+        let found = self.shared.data_plane.with_machine(|machine| {
+            let is_paused = outgoing::mode(machine, &cluster_id) != OutgoingMode::On;
+            let versions = machine
+                .queues_with_consumers()
+                .map(|(_, queue)| queue.version);
             let versions: Vec<u64> = versions.chain([u64::from(is_paused)]).collect();
-            if *seen == versions {
+            if *last_versions == versions {
                 return None;
             }
-            *seen = versions;
-            let noted = machine.noted().filter(|_| !is_paused);
-            let noted = noted.map(|(name, queue)| (name.clone(), queue.clone()));
-            Some(noted.collect::<Vec<_>>())
+            *last_versions = versions;
+            let with_consumer = machine.queues_with_consumers().filter(|_| !is_paused);
+            let with_consumer = with_consumer.map(|(name, queue)| (name.clone(), queue.clone()));
+            Some(with_consumer.collect::<Vec<_>>())
         });
         Some(found??.into_iter().collect())
     }
 
     /// Parses only the settings that have changed, one at a time. All of them together can take 60 MB.
-    fn reconcile(&self, mut queues: BTreeMap<TubeName, Queue>) {
+    fn reconcile(&self, mut queues: BTreeMap<TubeName, QueueConfig>) {
         let mut workers = self.workers.lock();
         workers.retain(|name, handle| {
             let Some(settings) = queues.remove(name) else {
@@ -147,7 +157,7 @@ impl Dispatcher {
             if settings == handle.settings {
                 return true;
             }
-            match WebhookConfig::of(&settings) {
+            match WebhookConfig::from_queue(&settings) {
                 Some(new) if new.endpoint == handle.queue_worker.endpoint => {
                     handle.settings = settings;
                     handle.config.send_if_modified(|config| {
@@ -168,7 +178,7 @@ impl Dispatcher {
             }
         });
         for (name, settings) in queues {
-            let Some(new) = WebhookConfig::of(&settings) else {
+            let Some(new) = WebhookConfig::from_queue(&settings) else {
                 continue;
             };
             let queue_worker =
@@ -194,8 +204,8 @@ impl Dispatcher {
             .breaker
             .lock()
             .open_until()?;
-        let left = until.saturating_duration_since(Instant::now());
-        (!left.is_zero()).then_some(left)
+        let remaining = until.saturating_duration_since(Instant::now());
+        (!remaining.is_zero()).then_some(remaining)
     }
 
     pub(crate) fn last_error(&self, queue: &TubeName) -> Option<String> {

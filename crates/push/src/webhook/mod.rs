@@ -20,10 +20,10 @@ mod url_policy;
 
 pub(crate) use config::Endpoint;
 pub use delivery::Transport;
-pub(crate) use delivery::{DeliveryOutcome, Sender};
+pub(crate) use delivery::{DeliveryOutcome, WebhookClient};
 pub(crate) use dispatcher::Dispatcher;
 pub use headers::Headers;
 pub use redact::{url_origin, url_without_credentials};
 pub use secret::Secret;
-pub use url_policy::{AddressRefused, UrlPolicy};
 pub(crate) use url_policy::{Lookup, PolicyResolver, ResolveError, system_lookup};
+pub use url_policy::{UrlPolicy, UrlPolicyError};

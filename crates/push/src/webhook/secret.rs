@@ -88,7 +88,7 @@ impl Secret {
 
     /// Makes the secret expire no later than `until`.
     #[must_use]
-    pub fn ending(mut self, until: u64) -> Self {
+    pub fn expiring_at(mut self, until: u64) -> Self {
         self.until = Some(self.until.map_or(until, |before| before.min(until)));
         self
     }
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_rotated_secret_keeps_signing_until_it_expires() {
-        let old = Secret::random().ending(100);
+        let old = Secret::random().expiring_at(100);
         let new = Secret::random();
         let count = |now| {
             sign(&[new.clone(), old.clone()], "msg_1", now, b"")
@@ -155,14 +155,14 @@ mod tests {
 
     #[test]
     fn malformed_secrets_are_rejected() {
-        for wrong in [
+        for invalid in [
             "",
             "whsec_",
             "whsec_c2hvcnQ=",
             "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw",
             "whsec_%%%%",
         ] {
-            assert!(Secret::parse(wrong).is_err(), "{wrong}");
+            assert!(Secret::parse(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -29,7 +29,9 @@ impl Throttle {
     /// How many more deliveries may start.
     pub(crate) fn available(&self) -> u64 {
         let limit = self.limit.as_ref();
-        limit.map_or(u64::MAX, |it| it.requests.saturating_sub(self.in_flight))
+        limit.map_or(u64::MAX, |current| {
+            current.requests.saturating_sub(self.in_flight)
+        })
     }
 
     pub(crate) fn start(&mut self) {
@@ -44,8 +46,10 @@ impl Throttle {
     pub(crate) fn record_refusal(&mut self, sent: Instant, now: Instant) {
         let limit = self.limit.as_ref();
         // The current limit did not apply to an earlier request.
-        if limit.is_none_or(|it| sent > it.lowered_at) {
-            let used = limit.map_or(self.in_flight, |it| it.requests.min(self.in_flight));
+        if limit.is_none_or(|current| sent > current.lowered_at) {
+            let used = limit.map_or(self.in_flight, |current| {
+                current.requests.min(self.in_flight)
+            });
             self.limit = Some(Limit {
                 requests: (used / 2).max(1),
                 lowered_at: now,
@@ -57,7 +61,12 @@ impl Throttle {
 
     /// The receiver reported itself unavailable. That is overload only if it has other requests, and accepts some.
     pub(crate) fn record_unavailable(&mut self, sent: Instant, now: Instant) {
-        if self.in_flight > 1 && self.limit.as_ref().is_none_or(|it| it.has_succeeded) {
+        if self.in_flight > 1
+            && self
+                .limit
+                .as_ref()
+                .is_none_or(|current| current.has_succeeded)
+        {
             self.record_refusal(sent, now);
         }
     }

@@ -25,7 +25,7 @@ const LOOKUPS_MAX: usize = 32;
 
 /// The reason why a webhook URL is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AddressRefused {
+pub enum UrlPolicyError {
     /// The text is not a valid webhook URL.
     #[error("{0}")]
     Malformed(String),
@@ -33,7 +33,7 @@ pub enum AddressRefused {
     #[error(
         "{host} resolves to {address}, which is not a public address; add its network to push_allow to permit it"
     )]
-    Closed {
+    NotPublic {
         /// The host as written in the URL.
         host: String,
         /// The address that it resolves to.
@@ -42,7 +42,7 @@ pub enum AddressRefused {
     /// The URL uses `http` outside the allowed networks, which would expose credentials and messages in
     /// transit.
     #[error("http is allowed only for networks in push_allow; use https")]
-    Plain,
+    PlainHttp,
 }
 
 /// Decides which destinations webhooks may be sent to.
@@ -61,8 +61,8 @@ impl UrlPolicy {
         allowed.is_some_and(|networks| networks.allows(address))
     }
 
-    fn allows(&self, address: IpAddr, plain: bool) -> bool {
-        self.is_allow_listed(address) || !plain && is_public(address)
+    fn allows(&self, address: IpAddr, is_plain_http: bool) -> bool {
+        self.is_allow_listed(address) || !is_plain_http && is_public(address)
     }
 
     /// Parses a URL and applies the checks that need no DNS lookup.
@@ -70,11 +70,11 @@ impl UrlPolicy {
     /// # Errors
     ///
     /// [`AddressRefused`]
-    pub fn check(&self, url: &str) -> Result<Url, AddressRefused> {
+    pub fn check(&self, url: &str) -> Result<Url, UrlPolicyError> {
         let malformed =
-            |why: &str| AddressRefused::Malformed(format!("invalid webhook URL: {why}"));
+            |reason: &str| UrlPolicyError::Malformed(format!("invalid webhook URL: {reason}"));
         let parsed = Url::parse(url).map_err(|error| malformed(&error.to_string()))?;
-        let plain = match parsed.scheme() {
+        let is_plain_http = match parsed.scheme() {
             "https" => false,
             "http" => true,
             _ => return Err(malformed("the URL must start with https://")),
@@ -89,14 +89,16 @@ impl UrlPolicy {
             return Err(malformed("the URL has no host"));
         }
         match ip_literal(host) {
-            Some(address) if !self.allows(address, plain) => match plain && is_public(address) {
-                true => Err(AddressRefused::Plain),
-                false => Err(AddressRefused::Closed {
-                    host: host.to_owned(),
-                    address,
-                }),
-            },
-            None if plain && self.0.is_none() => Err(AddressRefused::Plain),
+            Some(address) if !self.allows(address, is_plain_http) => {
+                match is_plain_http && is_public(address) {
+                    true => Err(UrlPolicyError::PlainHttp),
+                    false => Err(UrlPolicyError::NotPublic {
+                        host: host.to_owned(),
+                        address,
+                    }),
+                }
+            }
+            None if is_plain_http && self.0.is_none() => Err(UrlPolicyError::PlainHttp),
             _ => Ok(parsed),
         }
     }
@@ -176,7 +178,7 @@ pub(crate) fn system_lookup() -> Lookup {
 /// The DNS resolver for webhook connections. It refuses a name if the policy forbids any of its addresses.
 pub(crate) struct PolicyResolver {
     pub(crate) policy: UrlPolicy,
-    pub(crate) plain: bool,
+    pub(crate) is_plain_http: bool,
     pub(crate) lookup: Lookup,
 }
 
@@ -186,7 +188,7 @@ pub(crate) enum ResolveError {
     #[error(transparent)]
     Lookup(#[from] io::Error),
     #[error(transparent)]
-    Refused(#[from] AddressRefused),
+    Refused(#[from] UrlPolicyError),
 }
 
 impl PolicyResolver {
@@ -194,17 +196,19 @@ impl PolicyResolver {
         &self,
         host: String,
     ) -> impl Future<Output = Result<Vec<IpAddr>, ResolveError>> + Send + 'static {
-        let (policy, plain) = (self.policy.clone(), self.plain);
+        let (policy, is_plain_http) = (self.policy.clone(), self.is_plain_http);
         let resolving = (self.lookup)(host.clone());
         async move {
             let found = resolving.await?;
-            let closed = found
+            let forbidden = found
                 .iter()
-                .find(|address| !policy.allows(**address, plain));
-            match closed {
+                .find(|address| !policy.allows(**address, is_plain_http));
+            match forbidden {
                 None => Ok(found),
-                Some(address) if plain && is_public(*address) => Err(AddressRefused::Plain.into()),
-                Some(address) => Err(AddressRefused::Closed {
+                Some(address) if is_plain_http && is_public(*address) => {
+                    Err(UrlPolicyError::PlainHttp.into())
+                }
+                Some(address) => Err(UrlPolicyError::NotPublic {
                     host,
                     address: *address,
                 }
@@ -252,7 +256,7 @@ mod tests {
         ] {
             assert!(is_public(address(public)), "{public}");
         }
-        for own in [
+        for special in [
             "0.0.0.0",
             "10.1.2.3",
             "100.64.0.1",
@@ -279,7 +283,7 @@ mod tests {
             "fec0::1",
             "ff02::1",
         ] {
-            assert!(!is_public(address(own)), "{own}");
+            assert!(!is_public(address(special)), "{special}");
         }
     }
 
@@ -293,31 +297,28 @@ mod tests {
             vec!["8.8.8.8"],
         ]);
         let lookup: Lookup = Arc::new(move |_| {
-            let next = answers.lock().expect("nobody panicked").pop();
+            let next = answers.lock().expect("the lock is not poisoned").pop();
             let found = next.unwrap_or_default().into_iter().map(address).collect();
             Box::pin(async move { Ok(found) })
         });
         let resolver = PolicyResolver {
             policy: UrlPolicy::default(),
-            plain: false,
+            is_plain_http: false,
             lookup,
         };
         let resolve = || resolver.resolve_checked("hooks.example".to_owned());
-        assert!(
-            resolve().await.is_ok(),
-            "the first answer is on the internet"
-        );
-        for closed in ["127.0.0.1", "::ffff:10.0.0.1", "127.0.0.1"] {
-            let refused = resolve().await.expect_err(closed);
-            assert!(refused.to_string().contains(closed), "{refused}");
+        assert!(resolve().await.is_ok(), "the first address is public");
+        for forbidden in ["127.0.0.1", "::ffff:10.0.0.1", "127.0.0.1"] {
+            let refused = resolve().await.expect_err(forbidden);
+            assert!(refused.to_string().contains(forbidden), "{refused}");
         }
     }
 
     #[test]
     fn urls_are_checked_without_a_dns_lookup() {
-        let closed = UrlPolicy::default();
-        assert!(closed.check("https://hooks.example/in?a=b").is_ok());
-        for wrong in [
+        let default_policy = UrlPolicy::default();
+        assert!(default_policy.check("https://hooks.example/in?a=b").is_ok());
+        for invalid in [
             "",
             "hooks.example",
             "ftp://hooks.example",
@@ -331,16 +332,19 @@ mod tests {
             "https://[::ffff:7f00:1]/",
             "https://169.254.169.254/latest/",
         ] {
-            assert!(closed.check(wrong).is_err(), "{wrong}");
+            assert!(default_policy.check(invalid).is_err(), "{invalid}");
         }
         let network = "10.1.0.0/16".parse::<trellis_types::Network>();
         let allowed = UrlPolicy::new(network.into_iter().collect());
         assert!(allowed.check("http://10.1.2.3:8080/").is_ok());
         assert!(
             allowed.check("http://hooks.internal/").is_ok(),
-            "its address decides"
+            "a host name is checked when it is resolved"
         );
         assert!(allowed.check("https://10.2.0.1/").is_err());
-        assert_eq!(allowed.check("http://1.1.1.1/"), Err(AddressRefused::Plain));
+        assert_eq!(
+            allowed.check("http://1.1.1.1/"),
+            Err(UrlPolicyError::PlainHttp)
+        );
     }
 }

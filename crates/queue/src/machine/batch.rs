@@ -6,96 +6,103 @@ use trellis_types::{
 };
 
 use super::Machine;
-use crate::{Answer, Batch, Command, Event, Fate, Item, Key, Outcome, Verdict, managed::Told};
+use crate::{
+    Batch, BatchItem, BatchStatus, Command, CommandReply, CommandStatus, Event, Key, Outcome,
+    managed::ManagedReply,
+};
 
 impl Machine {
     /// Carries out a batch exactly once: what was carried out before is skipped, what would leave
     /// a hole or comes from an origin that is not open is refused whole.
     ///
     /// Source: design 5.5.
-    pub(super) fn batch(&mut self, batch: &Batch, out: &mut Outcome) {
-        let (origin, seq) = (batch.origin, batch.seq);
-        let Some(live) = self.origins.get(&origin) else {
+    pub(super) fn apply_batch(&mut self, batch: &Batch, out: &mut Outcome) {
+        let (incarnation, seq) = (batch.incarnation, batch.seq);
+        let Some(state) = self.incarnations.get(&incarnation) else {
             out.events.push(Event::Batch {
-                origin,
+                incarnation,
                 seq,
-                fate: Fate::NotOpen,
+                status: BatchStatus::NotOpen,
             });
             return;
         };
-        let last = live.last_seq;
-        if seq <= last {
+        let last_seq = state.last_seq;
+        if seq <= last_seq {
             out.events.push(Event::Batch {
-                origin,
+                incarnation,
                 seq,
-                fate: Fate::Duplicate,
+                status: BatchStatus::Duplicate,
             });
             return;
         }
-        if seq != last.saturating_add(1) && !planted(Bug::BatchHoleAccepted) {
+        if seq != last_seq.saturating_add(1) && !planted(Bug::BatchHoleAccepted) {
             out.events.push(Event::Batch {
-                origin,
+                incarnation,
                 seq,
-                fate: Fate::Hole { last },
+                status: BatchStatus::Gap { last_seq },
             });
             return;
         }
-        self.touch(Key::Origin(origin.node));
-        if let Some(live) = self.origins.get_mut(&origin) {
-            live.last_seq = seq;
+        self.mark_dirty(Key::Incarnation(incarnation.node));
+        if let Some(state) = self.incarnations.get_mut(&incarnation) {
+            state.last_seq = seq;
         }
 
         // The batch's own event stands before the deferred answers that the batch causes.
-        let at = out.events.len();
+        let event_index = out.events.len();
         out.events.push(Event::Batch {
-            origin,
+            incarnation,
             seq,
-            fate: Fate::Applied(Vec::new()),
+            status: BatchStatus::Applied(Vec::new()),
         });
         let mut skipping = BTreeSet::new();
-        let mut verdicts = Vec::with_capacity(batch.items.len());
-        for Item {
+        let mut statuses = Vec::with_capacity(batch.items.len());
+        for BatchItem {
             connection,
             command,
         } in &batch.items
         {
             let session = SessionId {
-                origin,
+                incarnation,
                 connection: *connection,
             };
             if !is_never_skipped(command)
-                && (skipping.contains(connection) || self.is_parked(session))
+                && (skipping.contains(connection) || self.is_blocked(session))
             {
                 // Once one was skipped all later ones are, even if the wait ends meanwhile:
                 // otherwise they would overtake it.
                 skipping.insert(*connection);
-                verdicts.push(Verdict::Skipped);
+                statuses.push(CommandStatus::Skipped);
                 continue;
             }
             if matches!(command, Command::CloseSession { .. }) {
                 // A session's last command: nothing behind it may begin a hold that nobody ends.
                 skipping.insert(*connection);
             }
-            let verdict = self.perform(session, command, out);
-            if matches!(verdict, Verdict::Answer(Answer::HeldBy(_))) {
+            let status = self.apply_command(session, command, out);
+            if matches!(status, CommandStatus::Reply(CommandReply::ReservedBy(_))) {
                 // The command may be submitted again, and later ones must not overtake it.
                 skipping.insert(*connection);
             }
-            verdicts.push(verdict);
-            self.serve_freed(out);
+            statuses.push(status);
+            self.dispatch_pending_queues(out);
         }
-        if let Some(Event::Batch { fate, .. }) = out.events.get_mut(at) {
-            *fate = Fate::Applied(verdicts);
+        if let Some(Event::Batch {
+            status: batch_status,
+            ..
+        }) = out.events.get_mut(event_index)
+        {
+            *batch_status = BatchStatus::Applied(statuses);
         }
     }
 
-    pub(super) fn perform(
+    pub(super) fn apply_command(
         &mut self,
         session: SessionId,
         command: &Command,
         out: &mut Outcome,
-    ) -> Verdict {
-        Verdict::Answer(match command {
+    ) -> CommandStatus {
+        CommandStatus::Reply(match command {
             Command::Put {
                 tube,
                 priority,
@@ -114,57 +121,57 @@ impl Machine {
             Command::Bury { job, priority } => self.bury(session, *job, *priority),
             Command::Touch { job } => self.touch_job(session, *job),
             Command::Kick { tube, bound } => self.kick(tube, *bound, out),
-            Command::KickPortion {
+            Command::KickChunk {
                 tube,
                 bound,
                 delayed,
-            } => self.kick_portion(tube, *bound, !*delayed, out),
+            } => self.kick_chunk(tube, *bound, !*delayed, out),
             Command::KickJob { job } => self.kick_job(*job, out),
             Command::PauseTube { tube, delay } => self.pause_tube(tube, *delay, out),
-            Command::EndWait => {
-                self.end_wait(session, Answer::TimedOut, out);
-                return Verdict::Silent;
+            Command::CancelReserve => {
+                self.finish_blocked_reserve(session, CommandReply::TimedOut, out);
+                return CommandStatus::NoReply;
             }
             Command::CloseSession {
-                unseen,
+                undelivered,
                 lost,
                 keep_ms,
             } => {
-                self.close_session(session, unseen, *lost, *keep_ms, out);
-                return Verdict::Silent;
+                self.close_session(session, undelivered, *lost, *keep_ms, out);
+                return CommandStatus::NoReply;
             }
             Command::Claim(command) => return self.claim(session, command, out),
             Command::KeepPause(tube) => {
-                if let Some(tube) = self.names.get(tube).copied() {
+                if let Some(tube) = self.tube_ids.get(tube).copied() {
                     self.keep_pause(tube);
                 }
-                return Verdict::Silent;
+                return CommandStatus::NoReply;
             }
-            Command::TubeRef { tube, set } => self.set_reference(session.origin, tube, *set),
-            Command::SetQueue(set) => told(self.set_queue(set, out)),
-            Command::DropQueue(drop) => told(self.drop_queue(drop, out)),
-            Command::Send(send) => told(self.send(send, out)),
+            Command::TubeRef { tube, set } => self.set_reference(session.incarnation, tube, *set),
+            Command::SetQueue(set) => managed_reply(self.set_queue(set, out)),
+            Command::DropQueue(drop) => managed_reply(self.drop_queue(drop, out)),
+            Command::Send(send) => managed_reply(self.send(send, out)),
             Command::Pull(pull) => return self.pull(session, pull, out),
-            Command::Settle(settle) => told(self.settle(settle, out)),
-            Command::Act(act) => told(self.act(act, out)),
-            Command::ReplaceDocument(replace) => told(self.replace_document(replace, out)),
+            Command::Settle(settle) => managed_reply(self.settle(settle, out)),
+            Command::Bulk(bulk) => managed_reply(self.apply_bulk(bulk, out)),
+            Command::ReplaceDocument(replace) => managed_reply(self.replace_document(replace, out)),
             Command::Identify(worker) => {
                 self.identify(session, worker);
-                return Verdict::Silent;
+                return CommandStatus::NoReply;
             }
-            Command::Undecodable => Answer::Undecodable,
+            Command::Undecodable => CommandReply::Undecodable,
         })
     }
 }
 
-fn told(told: Told) -> Answer {
-    Answer::Told(Box::new(told))
+fn managed_reply(reply: ManagedReply) -> CommandReply {
+    CommandReply::Managed(Box::new(reply))
 }
 
 /// What may come at any time, also while a reserve of the session is parked.
 fn is_never_skipped(command: &Command) -> bool {
     matches!(
         command,
-        Command::EndWait | Command::CloseSession { .. } | Command::TubeRef { .. }
+        Command::CancelReserve | Command::CloseSession { .. } | Command::TubeRef { .. }
     )
 }

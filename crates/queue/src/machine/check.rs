@@ -1,6 +1,6 @@
 use super::{
     Machine,
-    image::{BadImage, ensure},
+    load::{LoadError, ensure},
 };
 
 impl Machine {
@@ -14,107 +14,108 @@ impl Machine {
     ///
     /// Names the first that is broken.
     pub fn check(&self) -> Result<(), String> {
-        let sound = Self::load(self.rows()).map_err(|bad| bad.0)?;
-        let parts = [
-            (
-                "rows were modified between applies",
-                self.touched.is_empty(),
-            ),
+        let rebuilt = Self::load(self.rows()).map_err(|error| error.0)?;
+        let checks = [
+            ("rows were modified between applies", self.dirty.is_empty()),
             (
                 "the counters differ from their row",
-                self.meta == sound.meta,
+                self.meta == rebuilt.meta,
             ),
             (
                 "the pages of jobs are out of order",
-                self.jobs == sound.jobs,
+                self.jobs == rebuilt.jobs,
             ),
             (
                 "the reservations differ from the reserved jobs",
-                self.holds == sound.holds && self.holders == sound.holders,
+                self.reservations == rebuilt.reservations
+                    && self.pull_workers == rebuilt.pull_workers,
             ),
             (
                 "the unseen reservations differ from those of the jobs",
-                self.unseen == sound.unseen,
+                self.undelivered == rebuilt.undelivered,
             ),
             (
                 "the trailers differ from those of the jobs",
-                self.trailers == sound.trailers,
+                self.trailers == rebuilt.trailers,
             ),
             (
                 "the indexes of a tube differ from its jobs",
-                self.tubes == sound.tubes,
+                self.tubes == rebuilt.tubes,
             ),
-            ("the names differ from the tubes", self.names == sound.names),
+            (
+                "the names differ from the tubes",
+                self.tube_ids == rebuilt.tube_ids,
+            ),
             (
                 "the highest runs differ from their rows",
-                self.runs == sound.runs,
+                self.highest_epochs == rebuilt.highest_epochs,
             ),
             (
                 "sessions, wait lists or references differ",
-                self.origins == sound.origins,
+                self.incarnations == rebuilt.incarnations,
             ),
             (
                 "the timers differ from the state that they are derived from",
-                self.due == sound.due,
+                self.timers == rebuilt.timers,
             ),
             (
                 "the routing table differs from its row",
-                self.routing == sound.routing,
+                self.routing == rebuilt.routing,
             ),
             (
                 "the message metadata differs from its rows",
-                self.attributes == sound.attributes && self.dead_letters == sound.dead_letters,
+                self.attributes == rebuilt.attributes && self.dead_letters == rebuilt.dead_letters,
             ),
             (
                 "the message groups differ from their messages",
-                self.lanes == sound.lanes,
+                self.message_groups == rebuilt.message_groups,
             ),
             (
                 "deduplication records or documents differ from their rows",
-                self.memos == sound.memos && self.documents == sound.documents,
+                self.dedup_records == rebuilt.dedup_records && self.documents == rebuilt.documents,
             ),
             (
                 "the history segments differ from their rows",
-                self.segments == sound.segments,
+                self.history_segments == rebuilt.history_segments,
             ),
             (
                 "work is pending between applies",
-                self.changed_lanes.is_empty()
-                    && self.changed_turns.is_empty()
-                    && self.freed.is_empty()
+                self.changed_message_groups.is_empty()
+                    && self.changed_shared_turns.is_empty()
+                    && self.queues_to_dispatch.is_empty()
                     && self.returned_expired.is_empty()
-                    && self.pulled == 0
-                    && self.report == sound.report,
+                    && self.extra_pulled == 0
+                    && self.report == rebuilt.report,
             ),
             (
                 "a counter differs from the actual count",
-                self.counts == sound.counts,
+                self.counts == rebuilt.counts,
             ),
             (
                 "the digest is not the sum of the rows",
-                self.sum == sound.sum,
+                self.digest == rebuilt.digest,
             ),
         ];
-        match parts.iter().find(|(_, holds)| !holds) {
-            Some((breach, _)) => Err((*breach).to_owned()),
-            None => self.check_queues().map_err(|bad| bad.0),
+        match checks.iter().find(|(_, is_ok)| !is_ok) {
+            Some((violation, _)) => Err((*violation).to_owned()),
+            None => self.check_queues().map_err(|error| error.0),
         }
     }
 
     /// What holds between any two entries, beyond each row being sound by itself.
-    pub(super) fn check_settled(&self) -> Result<(), BadImage> {
+    pub(super) fn check_quiescent(&self) -> Result<(), LoadError> {
         for tube in self.tubes.values() {
-            ensure(tube.is_wanted(), || {
+            ensure(tube.is_in_use(), || {
                 format!("the tube {} is unused but was not removed", tube.name)
             })?;
         }
-        for (origin, live) in &self.origins {
-            for name in live.lines.names() {
-                let offered = self
-                    .tube_named(name)
+        for (incarnation, state) in &self.incarnations {
+            for name in state.wait_queues.names() {
+                let deliverable = self
+                    .tube_by_name(name)
                     .and_then(|tube| self.next_to_deliver(tube));
-                ensure(live.suspended || offered.is_none(), || {
-                    format!("a session of {origin} waits for {name} beside a ready job")
+                ensure(state.suspended || deliverable.is_none(), || {
+                    format!("a session of {incarnation} waits for {name} beside a ready job")
                 })?;
             }
         }

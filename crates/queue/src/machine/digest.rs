@@ -4,7 +4,7 @@
 //! nothing and it does not matter by which way a state was reached. The hash is our own because it
 //! must be the same on every platform and in every version.
 
-use trellis_types::{GroupId, OriginId, SessionId, Timestamp};
+use trellis_types::{GroupId, IncarnationId, SessionId, Timestamp};
 
 use super::{Machine, managed};
 use crate::{JobState, Key, RoutingTable, Row, WorkerInfo};
@@ -14,7 +14,7 @@ impl Machine {
     ///
     /// Source: promise P7.
     pub fn digest(&self) -> u64 {
-        self.sum
+        self.digest
     }
 
     /// What the row `key` adds to the digest; nothing if there is none.
@@ -23,7 +23,7 @@ impl Machine {
     }
 
     /// The digest, counted from scratch.
-    pub(super) fn full_sum(&self) -> u64 {
+    pub(super) fn compute_digest(&self) -> u64 {
         self.rows()
             .fold(0, |sum, row| sum.wrapping_add(fingerprint(&row)))
     }
@@ -33,162 +33,169 @@ impl Machine {
 fn fingerprint(row: &Row) -> u64 {
     match row {
         Row::Meta(row) => {
-            let mut hash = Hash::of_kind(1);
-            hash.word(row.now.0);
-            hash.word(row.next_job);
-            hash.word(row.next_tube);
-            hash.word(row.next_sequence);
-            hash.word(row.total_jobs);
-            hash.word(row.job_timeouts);
-            hash.word(u64::from(row.puts_refused));
-            hash.word(row.jobs_max);
-            hash.word(row.job_bytes_max);
-            hash.word(row.tubes_max);
-            hash.word(u64::from(row.watch_names_max));
-            hash.word(u64::from(row.feature_level));
-            row.retired.iter().for_each(|node| hash.word(node.0));
-            hash.added(1, row.fault_sequence);
-            hash.added(2, row.health_confirmed.0);
-            hash.added(3, row.first_level_3_job);
-            hash.added_option(4, row.archive_bytes_max);
-            hash.added(5, row.archive_cluster);
+            let mut hash = RowHasher::new(1);
+            hash.write_u64(row.now.0);
+            hash.write_u64(row.next_job);
+            hash.write_u64(row.next_tube);
+            hash.write_u64(row.next_sequence);
+            hash.write_u64(row.total_jobs);
+            hash.write_u64(row.job_timeouts);
+            hash.write_u64(u64::from(row.puts_refused));
+            hash.write_u64(row.jobs_max);
+            hash.write_u64(row.job_bytes_max);
+            hash.write_u64(row.tubes_max);
+            hash.write_u64(u64::from(row.watch_names_max));
+            hash.write_u64(u64::from(row.feature_level));
+            row.retired.iter().for_each(|node| hash.write_u64(node.0));
+            hash.write_tagged(1, row.fault_sequence);
+            hash.write_tagged(2, row.health_confirmed.0);
+            hash.write_tagged(3, row.first_level_3_job);
+            hash.write_tagged_option(4, row.history_bytes_max);
+            hash.write_tagged(5, row.history_cluster_id);
             for pause in &row.retention_pauses {
-                hash.added(6, pause.from.0);
-                hash.added(7, pause.until.0);
+                hash.write_tagged(6, pause.from.0);
+                hash.write_tagged(7, pause.until.0);
             }
-            hash.end()
+            hash.finish()
         }
         Row::Tube(row) => {
-            let mut hash = Hash::of_kind(2);
-            hash.word(row.id.0);
-            hash.text(row.name.as_str());
-            hash.word(u64::from(row.pause.0));
-            hash.word(row.pause_until.0);
-            hash.word(row.total_jobs);
-            hash.word(row.deletes);
-            hash.word(row.pauses);
+            let mut hash = RowHasher::new(2);
+            hash.write_u64(row.id.0);
+            hash.write_str(row.name.as_str());
+            hash.write_u64(u64::from(row.pause.0));
+            hash.write_u64(row.pause_until.0);
+            hash.write_u64(row.total_jobs);
+            hash.write_u64(row.deletes);
+            hash.write_u64(row.pauses);
             row.references
                 .iter()
-                .for_each(|origin| hash.origin(*origin));
-            hash.end()
+                .for_each(|incarnation| hash.write_incarnation(*incarnation));
+            hash.finish()
         }
         Row::Job(row) => {
-            let mut hash = Hash::of_kind(3);
-            hash.word(row.id.0);
-            hash.word(row.order);
-            hash.word(row.tube.0);
-            hash.word(row.created.0);
-            hash.pair(row.priority.0, row.delay.0);
-            hash.pair(row.ttr.0, row.reserves);
-            hash.pair(row.timeouts, row.releases);
-            hash.pair(row.buries, row.kicks);
-            hash.pair(row.body_bytes, row.body_crc);
+            let mut hash = RowHasher::new(3);
+            hash.write_u64(row.id.0);
+            hash.write_u64(row.order);
+            hash.write_u64(row.tube.0);
+            hash.write_u64(row.created.0);
+            hash.write_pair(row.priority.0, row.delay.0);
+            hash.write_pair(row.ttr.0, row.reserves);
+            hash.write_pair(row.timeouts, row.releases);
+            hash.write_pair(row.buries, row.kicks);
+            hash.write_pair(row.body_bytes, row.body_crc);
             match row.state {
-                JobState::Ready => hash.word(1),
+                JobState::Ready => hash.write_u64(1),
                 JobState::Delayed { until } => {
-                    hash.word(2);
-                    hash.word(until.0);
+                    hash.write_u64(2);
+                    hash.write_u64(until.0);
                 }
                 JobState::Reserved {
                     holder,
                     deadline,
                     sequence,
-                    since,
-                    length,
+                    reserved_at,
+                    initial_ttr,
                 } => {
-                    hash.word(3);
-                    hash.session(holder);
-                    hash.word(deadline.0);
-                    hash.word(sequence);
+                    hash.write_u64(3);
+                    hash.write_session(holder);
+                    hash.write_u64(deadline.0);
+                    hash.write_u64(sequence);
                     // Not there below level 2, and so not in the digest.
-                    if since != Timestamp(0) {
-                        hash.word(since.0);
+                    if reserved_at != Timestamp(0) {
+                        hash.write_u64(reserved_at.0);
                     }
-                    hash.added(6, length.0.into());
+                    hash.write_tagged(6, initial_ttr.0.into());
                 }
                 JobState::Buried { sequence } => {
-                    hash.word(4);
-                    hash.word(sequence);
+                    hash.write_u64(4);
+                    hash.write_u64(sequence);
                 }
             }
-            if row.unseen > 0 {
-                hash.word(5);
-                hash.word(u64::from(row.unseen));
+            if row.undelivered > 0 {
+                hash.write_u64(5);
+                hash.write_u64(u64::from(row.undelivered));
             }
-            hash.worker(row.worker.as_deref());
-            hash.added(8, row.trailer_bytes.into());
-            hash.end()
+            hash.write_worker(row.worker.as_deref());
+            hash.write_tagged(8, row.trailer_bytes.into());
+            hash.finish()
         }
-        Row::Origin(row) => {
-            let mut hash = Hash::of_kind(4);
-            hash.word(row.node.0);
-            hash.word(row.highest_run.0);
-            hash.word(u64::from(row.open));
-            hash.word(row.last_seq);
-            hash.word(u64::from(row.suspended));
-            hash.end()
+        Row::Incarnation(row) => {
+            let mut hash = RowHasher::new(4);
+            hash.write_u64(row.node.0);
+            hash.write_u64(row.highest_epoch.0);
+            hash.write_u64(u64::from(row.open));
+            hash.write_u64(row.last_seq);
+            hash.write_u64(u64::from(row.suspended));
+            hash.finish()
         }
-        Row::Wait(row) => {
-            let mut hash = Hash::of_kind(5);
-            hash.session(row.session);
-            hash.word(row.sequence);
-            hash.word(u64::from(row.until.is_some()));
-            hash.word(row.until.unwrap_or_default().0);
-            row.tubes.iter().for_each(|name| hash.text(name.as_str()));
-            if let Some(terms) = &row.pull {
-                managed::digest::pull(terms, &mut hash);
+        Row::BlockedReserve(row) => {
+            let mut hash = RowHasher::new(5);
+            hash.write_session(row.session);
+            hash.write_u64(row.sequence);
+            hash.write_u64(u64::from(row.timeout_at.is_some()));
+            hash.write_u64(row.timeout_at.unwrap_or_default().0);
+            row.tubes
+                .iter()
+                .for_each(|name| hash.write_str(name.as_str()));
+            if let Some(options) = &row.pull {
+                managed::digest::hash_pull_options(options, &mut hash);
             }
-            hash.end()
+            hash.finish()
         }
         Row::Worker(row) => {
-            let mut hash = Hash::of_kind(15);
-            hash.session(row.session);
-            hash.worker(Some(&row.worker));
-            hash.end()
+            let mut hash = RowHasher::new(15);
+            hash.write_session(row.session);
+            hash.write_worker(Some(&row.worker));
+            hash.finish()
         }
-        Row::Routing(table) => routing(table),
+        Row::Routing(table) => routing_fingerprint(table),
         row => managed::digest::fingerprint(row),
     }
 }
 
-fn routing(table: &RoutingTable) -> u64 {
-    let mut hash = Hash::of_kind(13);
-    let groups = |groups: &[GroupId], hash: &mut Hash| {
-        hash.word(u64::try_from(groups.len()).unwrap_or(u64::MAX));
-        groups.iter().for_each(|group| hash.word(group.0.into()));
+fn routing_fingerprint(table: &RoutingTable) -> u64 {
+    let mut hash = RowHasher::new(13);
+    let write_groups = |write_groups: &[GroupId], hash: &mut RowHasher| {
+        hash.write_u64(u64::try_from(write_groups.len()).unwrap_or(u64::MAX));
+        write_groups
+            .iter()
+            .for_each(|group| hash.write_u64(group.0.into()));
     };
-    hash.word(table.version);
+    hash.write_u64(table.version);
     for group in &table.groups {
-        hash.word(group.number.0.into());
-        group.cluster.iter().for_each(|word| hash.word(*word));
+        hash.write_u64(group.number.0.into());
+        group
+            .cluster_id
+            .iter()
+            .for_each(|word| hash.write_u64(*word));
         group
             .addresses
             .iter()
-            .for_each(|address| hash.text(address));
+            .for_each(|address| hash.write_str(address));
     }
     for rule in table.rules() {
-        hash.text(&rule.pattern);
-        groups(&rule.to, &mut hash);
-        hash.word(u64::from(rule.from.is_some()));
-        groups(rule.from.as_deref().unwrap_or_default(), &mut hash);
+        hash.write_str(&rule.pattern);
+        write_groups(&rule.to, &mut hash);
+        hash.write_u64(u64::from(rule.from.is_some()));
+        write_groups(rule.from.as_deref().unwrap_or_default(), &mut hash);
     }
-    hash.end()
+    hash.finish()
 }
 
 /// A 64-bit hash in the manner of xxHash: one round per word, mixed at the end.
-pub(super) struct Hash(u64);
+pub(super) struct RowHasher(u64);
 
 const PRIME_1: u64 = 0x9E37_79B1_85EB_CA87;
 const PRIME_2: u64 = 0xC2B2_AE3D_27D4_EB4F;
 const PRIME_3: u64 = 0x1656_67B1_9E37_79F9;
 const PRIME_4: u64 = 0x85EB_CA77_C2B2_AE63;
 
-impl Hash {
-    pub(super) fn of_kind(kind: u64) -> Self {
+impl RowHasher {
+    pub(super) fn new(kind: u64) -> Self {
         Self(PRIME_3.wrapping_mul(kind))
     }
 
-    pub(super) fn word(&mut self, word: u64) {
+    pub(super) fn write_u64(&mut self, word: u64) {
         let round = word
             .wrapping_mul(PRIME_2)
             .rotate_left(31)
@@ -200,62 +207,62 @@ impl Hash {
     }
 
     /// A field that a later feature level added. At 0 it leaves the hash as older releases compute it.
-    pub(super) fn added(&mut self, tag: u64, value: u64) {
+    pub(super) fn write_tagged(&mut self, tag: u64, value: u64) {
         if value != 0 {
-            self.word(tag);
-            self.word(value);
+            self.write_u64(tag);
+            self.write_u64(value);
         }
     }
 
     /// As [`Self::added`], for a field that may be absent.
-    pub(super) fn added_option(&mut self, tag: u64, value: Option<u64>) {
+    pub(super) fn write_tagged_option(&mut self, tag: u64, value: Option<u64>) {
         if let Some(value) = value {
-            self.word(tag);
-            self.word(value);
+            self.write_u64(tag);
+            self.write_u64(value);
         }
     }
 
     /// Added by feature level 3.
-    pub(super) fn worker(&mut self, worker: Option<&WorkerInfo>) {
+    pub(super) fn write_worker(&mut self, worker: Option<&WorkerInfo>) {
         if let Some(worker) = worker {
-            self.added(7, worker.protocol as u64);
-            self.text(&worker.address);
-            self.text(&worker.name);
-            self.text(&worker.token);
+            self.write_tagged(7, worker.protocol as u64);
+            self.write_str(&worker.address);
+            self.write_str(&worker.name);
+            self.write_str(&worker.token);
         }
     }
 
-    pub(super) fn pair(&mut self, high: u32, low: u32) {
-        self.word((u64::from(high) << 32) | u64::from(low));
+    pub(super) fn write_pair(&mut self, high: u32, low: u32) {
+        self.write_u64((u64::from(high) << 32) | u64::from(low));
     }
 
-    fn origin(&mut self, origin: OriginId) {
-        self.word(origin.node.0);
-        self.word(origin.run.0);
+    fn write_incarnation(&mut self, incarnation: IncarnationId) {
+        self.write_u64(incarnation.node.0);
+        self.write_u64(incarnation.epoch.0);
     }
 
-    pub(super) fn session(&mut self, session: SessionId) {
-        self.origin(session.origin);
-        self.word(session.connection.0);
+    pub(super) fn write_session(&mut self, session: SessionId) {
+        self.write_incarnation(session.incarnation);
+        self.write_u64(session.connection.0);
     }
 
     /// With its length before it, so that two texts in a row cannot be taken for two others.
-    pub(super) fn text(&mut self, text: &str) {
-        self.bytes(text.as_bytes());
+    pub(super) fn write_str(&mut self, text: &str) {
+        self.write_bytes(text.as_bytes());
     }
 
-    pub(super) fn bytes(&mut self, bytes: &[u8]) {
-        self.word(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
+    pub(super) fn write_bytes(&mut self, bytes: &[u8]) {
+        self.write_u64(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
         for chunk in bytes.chunks(8) {
             let little_endian = chunk
                 .iter()
                 .rev()
                 .fold(0_u64, |word, byte| (word << 8) | u64::from(*byte));
-            self.word(little_endian);
+            self.write_u64(little_endian);
         }
     }
 
-    pub(super) fn end(self) -> u64 {
+    pub(super) fn finish(self) -> u64 {
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 33)).wrapping_mul(PRIME_2);
         mixed = (mixed ^ (mixed >> 29)).wrapping_mul(PRIME_3);

@@ -12,7 +12,7 @@ pub(super) struct Job {
     pub(super) order: u64,
     pub(super) tube: TubeId,
     pub(super) created: Timestamp,
-    pub(super) standing: Standing,
+    pub(super) state: PackedState,
     pub(super) priority: Priority,
     pub(super) delay: Seconds,
     pub(super) ttr: Seconds,
@@ -27,7 +27,7 @@ pub(super) struct Job {
 
 /// [`JobState`] without the holder.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Standing {
+pub(super) enum PackedState {
     Ready,
     Delayed(Timestamp),
     Reserved,
@@ -38,13 +38,13 @@ pub(super) enum Standing {
 /// Where a ready job stands in its tube: the smallest is served first. `order` is the id for a
 /// put, which makes this beanstalkd's (pri, id); the id keeps two of equal order apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct ReadyKey {
     pub(super) priority: Priority,
     pub(super) order: u64,
     pub(super) job: JobId,
 }
 
-impl Place {
+impl ReadyKey {
     /// Nothing stands before it.
     pub(super) const FIRST: Self = Self {
         priority: Priority(0),
@@ -54,8 +54,8 @@ impl Place {
 }
 
 impl Job {
-    pub(super) fn place(&self) -> Place {
-        Place {
+    pub(super) fn ready_key(&self) -> ReadyKey {
+        ReadyKey {
             priority: self.priority,
             order: self.order,
             job: self.id,
@@ -63,7 +63,7 @@ impl Job {
     }
 
     /// `unseen` of its reservations are known to no client.
-    pub(super) fn row(&self, state: JobState, unseen: u32) -> JobRow {
+    pub(super) fn row(&self, state: JobState, undelivered: u32) -> JobRow {
         JobRow {
             id: self.id,
             order: self.order,
@@ -74,7 +74,7 @@ impl Job {
             created: self.created,
             state,
             reserves: self.reserves,
-            unseen,
+            undelivered,
             timeouts: self.timeouts,
             releases: self.releases,
             buries: self.buries,
@@ -92,7 +92,7 @@ impl Job {
             order: row.order,
             tube: row.tube,
             created: row.created,
-            standing: Standing::of(row.state),
+            state: PackedState::from_state(row.state),
             priority: row.priority,
             delay: row.delay,
             ttr: row.ttr,
@@ -107,8 +107,8 @@ impl Job {
     }
 }
 
-impl Standing {
-    pub(super) fn of(state: JobState) -> Self {
+impl PackedState {
+    pub(super) fn from_state(state: JobState) -> Self {
         match state {
             JobState::Ready => Self::Ready,
             JobState::Delayed { until } => Self::Delayed(until),
@@ -139,14 +139,14 @@ impl Jobs {
 
     pub(super) fn get(&self, id: JobId) -> Option<&Job> {
         let page = self.pages.get(&page_of(id))?;
-        let at = position(page, id)?;
-        page.get(at)
+        let index = position(page, id)?;
+        page.get(index)
     }
 
     pub(super) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
         let page = self.pages.get_mut(&page_of(id))?;
-        let at = position(page, id)?;
-        page.get_mut(at)
+        let index = position(page, id)?;
+        page.get_mut(index)
     }
 
     /// Adds a job. False, and no change, if there is one of this id.
@@ -154,8 +154,8 @@ impl Jobs {
         let page = self.pages.entry(page_of(job.id)).or_default();
         match page.binary_search_by_key(&job.id, |other| other.id) {
             Ok(_) => false,
-            Err(at) => {
-                page.insert(at, job);
+            Err(index) => {
+                page.insert(index, job);
                 self.len = self.len.saturating_add(1);
                 true
             }
@@ -164,8 +164,8 @@ impl Jobs {
 
     pub(super) fn remove(&mut self, id: JobId) -> Option<Job> {
         let page = self.pages.get_mut(&page_of(id))?;
-        let at = position(page, id)?;
-        let job = page.remove(at);
+        let index = position(page, id)?;
+        let job = page.remove(index);
         self.len = self.len.saturating_sub(1);
         if page.is_empty() {
             self.pages.remove(&page_of(id));
@@ -188,16 +188,16 @@ fn page_of(id: JobId) -> u64 {
 /// Where a job stands in its page. Mostly the page is full or filling up, or only its oldest are
 /// gone; then its place follows from the id, and the headers between need not be looked at.
 fn position(page: &[Job], id: JobId) -> Option<usize> {
-    let is_at = |at: &usize| page.get(*at).is_some_and(|job| job.id == id);
+    let is_match = |index: &usize| page.get(*index).is_some_and(|job| job.id == id);
     let slot = usize::try_from(id.0 % (1 << PAGE_BITS)).ok()?;
     Some(slot)
-        .filter(is_at)
+        .filter(is_match)
         .or_else(|| {
-            let behind = page.last()?.id.0.checked_sub(id.0)?;
-            let behind = usize::try_from(behind).ok()?;
+            let distance_to_last = page.last()?.id.0.checked_sub(id.0)?;
+            let distance_to_last = usize::try_from(distance_to_last).ok()?;
             page.len()
-                .checked_sub(behind.saturating_add(1))
-                .filter(is_at)
+                .checked_sub(distance_to_last.saturating_add(1))
+                .filter(is_match)
         })
         .or_else(|| page.binary_search_by_key(&id, |job| job.id).ok())
 }
@@ -212,7 +212,7 @@ mod tests {
             order: id,
             tube: TubeId(1),
             created: Timestamp(0),
-            standing: Standing::Ready,
+            state: PackedState::Ready,
             priority: Priority(0),
             delay: Seconds(0),
             ttr: Seconds(1),
@@ -228,18 +228,18 @@ mod tests {
 
     /// The budget is 150 bytes for a ready job: 88 here, about 48 for its place in the tube.
     #[test]
-    fn a_header_stays_small() {
+    fn job_metadata_stays_small() {
         assert_eq!(size_of::<Job>(), 88);
-        assert_eq!(size_of::<Place>(), 24);
+        assert_eq!(size_of::<ReadyKey>(), 24);
     }
 
     #[test]
-    fn jobs_are_found_and_listed_by_id_whatever_the_order_of_arrival() {
+    fn jobs_are_found_and_listed_by_id_in_any_insertion_order() {
         let mut jobs = Jobs::default();
         for id in [70, 3, 1, 32, 31, 64, 2] {
             assert!(jobs.insert(job(id)));
         }
-        assert!(!jobs.insert(job(32)), "an id names one job");
+        assert!(!jobs.insert(job(32)), "a duplicate ID is rejected");
         assert_eq!(jobs.len(), 7);
         let listed: Vec<u64> = jobs.iter().map(|job| job.id.0).collect();
         assert_eq!(listed, [1, 2, 3, 31, 32, 64, 70]);
@@ -252,26 +252,26 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_found_whichever_of_its_neighbours_are_gone() {
-        for gone in [&[0_u64, 1, 2][..], &[31, 30], &[5, 6, 20], &[0, 9, 31], &[]] {
+    fn a_job_is_found_in_a_page_with_gaps() {
+        for removed in [&[0_u64, 1, 2][..], &[31, 30], &[5, 6, 20], &[0, 9, 31], &[]] {
             let mut jobs = Jobs::default();
             for id in 0..64 {
                 jobs.insert(job(id));
             }
-            for id in gone {
+            for id in removed {
                 assert_eq!(jobs.remove(JobId(*id)).map(|job| job.id.0), Some(*id));
             }
             for id in 0..70 {
                 let found = jobs.get(JobId(id)).map(|job| job.id.0);
-                let stays = id < 64 && !gone.contains(&id);
-                assert_eq!(found, stays.then_some(id), "without {gone:?}");
-                assert_eq!(jobs.get_mut(JobId(id)).is_some(), stays);
+                let exists = id < 64 && !removed.contains(&id);
+                assert_eq!(found, exists.then_some(id), "without {removed:?}");
+                assert_eq!(jobs.get_mut(JobId(id)).is_some(), exists);
             }
         }
     }
 
     #[test]
-    fn nothing_is_left_of_a_page_whose_jobs_are_gone() {
+    fn empty_pages_are_removed() {
         let mut jobs = Jobs::default();
         for id in 0..1_000 {
             jobs.insert(job(id));
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_survivors_keep_no_whole_page() {
+    fn a_nearly_empty_page_shrinks() {
         let mut jobs = Jobs::default();
         for id in 0..32 {
             jobs.insert(job(id));

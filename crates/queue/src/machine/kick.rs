@@ -2,9 +2,9 @@ use trellis_types::{JobId, TubeName};
 
 use super::{
     Machine,
-    jobs::{Job, Standing},
+    jobs::{Job, PackedState},
 };
-use crate::{Answer, Outcome, TubeId};
+use crate::{CommandReply, Outcome, TubeId};
 
 impl Machine {
     /// Makes up to `bound` buried jobs of a tube ready, oldest burial first; only if there is none
@@ -12,58 +12,61 @@ impl Machine {
     /// next is kicked.
     ///
     /// Source: protocol 5.11.
-    pub(super) fn kick(&mut self, tube: &TubeName, bound: u32, out: &mut Outcome) -> Answer {
-        let Some(tube) = self.names.get(tube).copied() else {
-            return Answer::Kicked(0);
+    pub(super) fn kick(&mut self, tube: &TubeName, bound: u32, out: &mut Outcome) -> CommandReply {
+        let Some(tube) = self.tube_ids.get(tube).copied() else {
+            return CommandReply::Kicked(0);
         };
-        let of_buried = self
+        let kick_buried = self
             .tubes
             .get(tube)
             .is_some_and(|tube| !tube.buried.is_empty());
-        Answer::Kicked(self.kick_all(tube, bound, of_buried, out))
+        CommandReply::Kicked(self.kick_jobs(tube, bound, kick_buried, out))
     }
 
     /// Makes up to `bound` jobs of a tube ready: of the buried ones, oldest burial first, or of the
     /// delayed ones, soonest first. A kick of many is carried out in such portions. The first one's
     /// answer tells how many there are in all: what is buried again meanwhile is no part of the kick.
-    pub(super) fn kick_portion(
+    pub(super) fn kick_chunk(
         &mut self,
         tube: &TubeName,
         bound: u32,
-        of_buried: bool,
+        kick_buried: bool,
         out: &mut Outcome,
-    ) -> Answer {
-        let Some(id) = self.names.get(tube).copied() else {
-            return Answer::KickedPortion { count: 0, left: 0 };
+    ) -> CommandReply {
+        let Some(id) = self.tube_ids.get(tube).copied() else {
+            return CommandReply::KickedChunk {
+                count: 0,
+                remaining: 0,
+            };
         };
-        let count = self.kick_all(id, bound, of_buried, out);
+        let count = self.kick_jobs(id, bound, kick_buried, out);
         // The tube itself may have gone with its last job.
-        let left = self.tubes.get(id).map_or(0, |tube| match of_buried {
+        let remaining = self.tubes.get(id).map_or(0, |tube| match kick_buried {
             true => tube.buried.len(),
             false => tube.delayed.len(),
         });
-        Answer::KickedPortion {
+        CommandReply::KickedChunk {
             count,
-            left: u32::try_from(left).unwrap_or(u32::MAX),
+            remaining: u32::try_from(remaining).unwrap_or(u32::MAX),
         }
     }
 
     /// How many were kicked.
-    fn kick_all(&mut self, tube: TubeId, bound: u32, of_buried: bool, out: &mut Outcome) -> u32 {
+    fn kick_jobs(&mut self, tube: TubeId, bound: u32, kick_buried: bool, out: &mut Outcome) -> u32 {
         let mut kicked = 0_u32;
         while kicked < bound {
             let next = self.tubes.get(tube).and_then(|tube| {
-                if of_buried {
+                if kick_buried {
                     tube.buried.first_key_value().map(|(_, job)| *job)
                 } else {
                     tube.delayed.first().map(|(_, job)| *job)
                 }
             });
             let Some(job) = next else { break };
-            if of_buried && self.queue_of(job).is_some() {
-                self.revive(job);
+            if kick_buried && self.queue_of(job).is_some() {
+                self.reset_failures(job);
             }
-            self.make_ready_and(job, count_kick, out);
+            self.make_ready_with(job, count_kick, out);
             kicked = kicked.saturating_add(1);
         }
         kicked
@@ -72,16 +75,16 @@ impl Machine {
     /// Makes one buried or delayed job ready, of whatever tube.
     ///
     /// Source: protocol 5.12.
-    pub(super) fn kick_job(&mut self, id: JobId, out: &mut Outcome) -> Answer {
-        match self.jobs.get(id).map(|job| job.standing) {
-            Some(standing @ (Standing::Buried(_) | Standing::Delayed(_))) => {
-                if matches!(standing, Standing::Buried(_)) && self.queue_of(id).is_some() {
-                    self.revive(id);
+    pub(super) fn kick_job(&mut self, id: JobId, out: &mut Outcome) -> CommandReply {
+        match self.jobs.get(id).map(|job| job.state) {
+            Some(state @ (PackedState::Buried(_) | PackedState::Delayed(_))) => {
+                if matches!(state, PackedState::Buried(_)) && self.queue_of(id).is_some() {
+                    self.reset_failures(id);
                 }
-                self.make_ready_and(id, count_kick, out);
-                Answer::KickedJob
+                self.make_ready_with(id, count_kick, out);
+                CommandReply::KickedJob
             }
-            Some(Standing::Ready | Standing::Reserved) | None => Answer::NotFound,
+            Some(PackedState::Ready | PackedState::Reserved) | None => CommandReply::NotFound,
         }
     }
 }

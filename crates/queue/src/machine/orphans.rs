@@ -7,46 +7,48 @@
 
 use trellis_types::{JobId, SessionId, Timestamp};
 
-use super::{Hold, Machine};
-use crate::{Answer, Command, Event, Key, Outcome, Verdict, managed::AttemptOutcome};
+use super::{Machine, Reservation};
+use crate::{Command, CommandReply, CommandStatus, Event, Key, Outcome, managed::AttemptOutcome};
 
 impl Machine {
     /// Orphans a reservation until this time, and returns whether it did. Deliveries of webhooks and WebSockets are
     /// excluded, because they end with their session.
     pub(super) fn orphan(&mut self, job: JobId, until: Timestamp) -> bool {
-        let Some(hold) = self.holds.get(&job).copied() else {
+        let Some(reservation) = self.reservations.get(&job).copied() else {
             return false;
         };
         // Only beanstalkd sessions identify themselves, and only they can reserve from a plain tube.
-        let worker = self.session(hold.holder).and_then(|it| it.worker.clone());
+        let worker = self
+            .session(reservation.holder)
+            .and_then(|session| session.worker.clone());
         let is_message = self.queue_of(job).is_some();
         if !self.at_level_4() || until <= self.meta.now || (is_message && worker.is_none()) {
             return false;
         }
-        let orphaned = Hold {
+        let orphaned = Reservation {
             holder: SessionId::ORPHAN,
-            deadline: hold.deadline.min(until),
-            ..hold
+            deadline: reservation.deadline.min(until),
+            ..reservation
         };
-        self.shift(job, orphaned.state(), |_| {});
+        self.transition(job, orphaned.state(), |_| {});
         if is_message {
-            self.forget_holder(job);
-            self.name_holder(job, worker.as_ref());
+            self.clear_pull_worker(job);
+            self.set_pull_worker(job, worker.as_ref());
         }
         true
     }
 
     pub(super) fn is_orphaned(&self, job: JobId) -> bool {
-        self.holds
+        self.reservations
             .get(&job)
-            .is_some_and(|hold| hold.holder == SessionId::ORPHAN)
+            .is_some_and(|reservation| reservation.holder == SessionId::ORPHAN)
     }
 
     /// The session that has reserved a job, unless its reservation can be taken over.
     pub fn active_holder(&self, job: JobId) -> Option<SessionId> {
-        let holder = self.holds.get(&job)?.holder;
-        let origin = self.origins.get(&holder.origin)?;
-        (!origin.suspended).then_some(holder)
+        let holder = self.reservations.get(&job)?.holder;
+        let incarnation = self.incarnations.get(&holder.incarnation)?;
+        (!incarnation.suspended).then_some(holder)
     }
 
     /// Executes the command inside a [`Command::Claim`].
@@ -55,50 +57,54 @@ impl Machine {
         session: SessionId,
         command: &Command,
         out: &mut Outcome,
-    ) -> Verdict {
+    ) -> CommandStatus {
         let Some(job) = command.claimed_job() else {
-            return Verdict::Answer(Answer::Undecodable);
+            return CommandStatus::Reply(CommandReply::Undecodable);
         };
         // A lease has no node that could fail. A node closes its own sessions in the log before it accepts a retry.
-        let is_foreign = |hold: &Hold| {
-            let origin = hold.holder.origin;
-            hold.holder == SessionId::ORPHAN
-                || (origin != session.origin && self.origins.contains_key(&origin))
+        let is_foreign = |reservation: &Reservation| {
+            let incarnation = reservation.holder.incarnation;
+            reservation.holder == SessionId::ORPHAN
+                || (incarnation != session.incarnation
+                    && self.incarnations.contains_key(&incarnation))
         };
-        let hold = self.holds.get(&job).copied().filter(is_foreign);
-        let Some(hold) = hold.filter(|_| self.at_level_4()) else {
-            return self.perform(session, command, out);
+        let reservation = self.reservations.get(&job).copied().filter(is_foreign);
+        let Some(reservation) = reservation.filter(|_| self.at_level_4()) else {
+            return self.apply_command(session, command, out);
         };
         if let Some(holder) = self.active_holder(job) {
-            return Verdict::Answer(Answer::HeldBy(holder));
+            return CommandStatus::Reply(CommandReply::ReservedBy(holder));
         }
-        let reserves = matches!(command, Command::ReserveJob { .. });
-        if reserves && self.is_expired(job) {
-            return Verdict::Answer(Answer::NotFound);
+        let is_reserve_job = matches!(command, Command::ReserveJob { .. });
+        if is_reserve_job && self.is_expired(job) {
+            return CommandStatus::Reply(CommandReply::NotFound);
         }
-        if hold.holder != SessionId::ORPHAN {
-            let session = hold.holder;
+        if reservation.holder != SessionId::ORPHAN {
+            let session = reservation.holder;
             out.events.push(Event::TakenOver { session, job });
         }
-        if reserves {
+        if is_reserve_job {
             self.record_attempt(job, AttemptOutcome::Interrupted);
         }
-        self.touch(Key::Job(job));
-        self.forget_holder(job);
-        if reserves {
-            return Verdict::Answer(self.hold(job, session).unwrap_or(Answer::NotFound));
+        self.mark_dirty(Key::Job(job));
+        self.clear_pull_worker(job);
+        if is_reserve_job {
+            return CommandStatus::Reply(
+                self.start_reservation(job, session)
+                    .unwrap_or(CommandReply::NotFound),
+            );
         }
         // The client knows of this reservation, so neither its sequence number nor its start may let it pass for unseen.
-        let since = match command {
+        let reserved_at = match command {
             Command::Touch { .. } => Timestamp(0),
-            _ => hold.since,
+            _ => reservation.reserved_at,
         };
-        let taken = Hold {
+        let claimed = Reservation {
             holder: session,
-            since,
-            ..hold
+            reserved_at,
+            ..reservation
         };
-        self.shift(job, taken.state(), |_| {});
-        self.perform(session, command, out)
+        self.transition(job, claimed.state(), |_| {});
+        self.apply_command(session, command, out)
     }
 }

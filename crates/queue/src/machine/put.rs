@@ -3,9 +3,9 @@ use trellis_types::{JobId, Priority, Seconds, TubeName, limits};
 
 use super::{
     Machine,
-    jobs::{Job, Standing},
+    jobs::{Job, PackedState},
 };
-use crate::{Answer, Change, JobState, Key, Outcome, TubeId};
+use crate::{Change, CommandReply, JobState, Key, Outcome, TubeId};
 
 /// What a new job begins with.
 pub(super) struct NewJob<'a> {
@@ -37,26 +37,26 @@ impl Machine {
         ttr: Seconds,
         body: &Bytes,
         out: &mut Outcome,
-    ) -> Answer {
-        if self.is_elsewhere(tube) {
-            return Answer::Elsewhere;
+    ) -> CommandReply {
+        if self.rejects_puts_to(tube) {
+            return CommandReply::WrongGroup;
         }
         let body_bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
         // Otherwise only sends and pulls free expired records, and there may be none.
         if self.is_memory_full() || !self.has_memory_for_job() {
-            self.forget_ended(4);
+            self.remove_expired_dedup(4);
         }
-        if !self.has_room(body_bytes) {
-            return Answer::OutOfMemory;
+        if !self.can_accept_job(body_bytes) {
+            return CommandReply::OutOfMemory;
         }
-        let Some(tube) = self.open_tube(tube) else {
-            return Answer::OutOfMemory;
+        let Some(tube) = self.get_or_create_tube(tube) else {
+            return CommandReply::OutOfMemory;
         };
-        if self.admits(tube, body_bytes).is_err() {
-            return Answer::OutOfMemory;
+        if self.check_admission(tube, body_bytes).is_err() {
+            return CommandReply::OutOfMemory;
         }
         let state = self.ready_or_delayed(delay.as_ms());
-        let id = self.take_in(
+        let id = self.create_job(
             NewJob {
                 tube,
                 priority,
@@ -69,49 +69,49 @@ impl Machine {
             },
             out,
         );
-        Answer::Inserted(id)
+        CommandReply::Inserted(id)
     }
 
     /// A new job that was admitted.
-    pub(super) fn take_in(&mut self, new: NewJob<'_>, out: &mut Outcome) -> JobId {
-        let NewJob { tube, state, .. } = new;
-        let body_bytes = u32::try_from(new.body.len()).unwrap_or(u32::MAX);
+    pub(super) fn create_job(&mut self, new_job: NewJob<'_>, out: &mut Outcome) -> JobId {
+        let NewJob { tube, state, .. } = new_job;
+        let body_bytes = u32::try_from(new_job.body.len()).unwrap_or(u32::MAX);
         let id = JobId(self.meta.next_job);
         self.meta.next_job = id.0.saturating_add(1);
         self.meta.total_jobs = self.meta.total_jobs.saturating_add(1);
-        self.touch(Key::Tube(tube));
+        self.mark_dirty(Key::Tube(tube));
         if let Some(tube) = self.tubes.get_mut(tube) {
             tube.total_jobs = tube.total_jobs.saturating_add(1);
             tube.bytes = tube.bytes.saturating_add(u64::from(body_bytes));
         }
-        self.resize(0, self.reservation_in(tube));
-        let order = self.sent(tube, id, new.order, body_bytes);
+        self.account_memory(0, self.failure_bytes_in(tube));
+        let order = self.on_job_inserted(tube, id, new_job.order, body_bytes);
 
         let job = Job {
             id,
             order,
             tube,
             created: self.meta.now,
-            standing: Standing::of(state),
-            priority: new.priority,
-            delay: new.delay,
-            ttr: new.ttr,
-            reserves: new.reserves,
+            state: PackedState::from_state(state),
+            priority: new_job.priority,
+            delay: new_job.delay,
+            ttr: new_job.ttr,
+            reserves: new_job.reserves,
             timeouts: 0,
             releases: 0,
             buries: 0,
             kicks: 0,
             body_bytes,
-            body_crc: crc32c::crc32c(new.body),
+            body_crc: crc32c::crc32c(new_job.body),
         };
-        self.admit(job, state);
+        self.insert_job(job, state);
         // A copy: a slice would keep the whole entry in memory for as long as the body is known.
         out.changes.push(Change::Body {
             job: id,
-            body: Bytes::copy_from_slice(new.body),
+            body: Bytes::copy_from_slice(new_job.body),
         });
         if state == JobState::Ready {
-            self.offer(tube, out);
+            self.dispatch(tube, out);
         }
         id
     }
@@ -126,7 +126,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn has_room(&self, body_bytes: u32) -> bool {
+    pub(super) fn can_accept_job(&self, body_bytes: u32) -> bool {
         let bytes = self.counts.job_bytes.saturating_add(u64::from(body_bytes));
         !self.meta.puts_refused
             // Behind the last one stands the first number of the next group, which is no job.

@@ -1,7 +1,7 @@
-use trellis_types::{OriginId, TubeName};
+use trellis_types::{IncarnationId, TubeName};
 
 use super::Machine;
-use crate::{Answer, Key};
+use crate::{CommandReply, Key};
 
 impl Machine {
     /// Notes that sessions of `origin` use or watch a tube (`set`), or that none does any more.
@@ -11,28 +11,33 @@ impl Machine {
     /// Refused with [`Answer::OutOfMemory`] if the tube would be one too many.
     ///
     /// Source: design 7.8.
-    pub(super) fn set_reference(&mut self, origin: OriginId, name: &TubeName, set: bool) -> Answer {
+    pub(super) fn set_reference(
+        &mut self,
+        incarnation: IncarnationId,
+        name: &TubeName,
+        set: bool,
+    ) -> CommandReply {
         if set {
-            let Some(id) = self.open_tube(name) else {
-                return Answer::OutOfMemory;
+            let Some(id) = self.get_or_create_tube(name) else {
+                return CommandReply::OutOfMemory;
             };
-            self.touch(Key::Tube(id));
+            self.mark_dirty(Key::Tube(id));
             if let Some(tube) = self.tubes.get_mut(id)
-                && let Some(live) = self.origins.get_mut(&origin)
+                && let Some(state) = self.incarnations.get_mut(&incarnation)
             {
-                tube.refer(origin);
-                live.references.insert(id);
+                tube.add_reference(incarnation);
+                state.references.insert(id);
             }
-        } else if let Some(id) = self.names.get(name).copied() {
-            self.touch(Key::Tube(id));
+        } else if let Some(id) = self.tube_ids.get(name).copied() {
+            self.mark_dirty(Key::Tube(id));
             if let Some(tube) = self.tubes.get_mut(id) {
-                tube.forget(origin);
+                tube.remove_reference(incarnation);
             }
-            if let Some(live) = self.origins.get_mut(&origin) {
-                live.references.remove(&id);
+            if let Some(state) = self.incarnations.get_mut(&incarnation) {
+                state.references.remove(&id);
             }
-            self.reap_tube(id);
+            self.remove_tube_if_unused(id);
         }
-        Answer::Referenced
+        CommandReply::TubeRefUpdated
     }
 }

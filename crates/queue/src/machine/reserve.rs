@@ -1,7 +1,7 @@
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName};
 
 use super::Machine;
-use crate::{Answer, JobState, Verdict, level};
+use crate::{CommandReply, CommandStatus, JobState, level};
 
 impl Machine {
     /// The best ready job over all of `tubes`, or a place in line.
@@ -20,35 +20,35 @@ impl Machine {
         session: SessionId,
         tubes: &[TubeName],
         timeout: Option<Seconds>,
-    ) -> Verdict {
+    ) -> CommandStatus {
         if tubes.len() > usize::try_from(self.meta.watch_names_max).unwrap_or(usize::MAX) {
-            return Verdict::Answer(Answer::OutOfMemory);
+            return CommandStatus::Reply(CommandReply::OutOfMemory);
         }
-        let polls = timeout == Some(Seconds(0));
+        let is_poll = timeout == Some(Seconds(0));
         let suspended = self
-            .origins
-            .get(&session.origin)
-            .is_none_or(|live| live.suspended);
-        if (polls || !suspended)
-            && let Some(job) = self.best_of(tubes)
-            && let Some(answer) = self.hold(job, session)
+            .incarnations
+            .get(&session.incarnation)
+            .is_none_or(|state| state.suspended);
+        if (is_poll || !suspended)
+            && let Some(job) = self.best_job(tubes)
+            && let Some(reply) = self.start_reservation(job, session)
         {
-            return Verdict::Answer(answer);
+            return CommandStatus::Reply(reply);
         }
         // Also of a suspended origin, beside a ready job: it would be warned by the next entry.
-        if self.is_inside_margin(session) {
-            return Verdict::Answer(Answer::DeadlineSoon);
+        if self.is_deadline_soon(session) {
+            return CommandStatus::Reply(CommandReply::DeadlineSoon);
         }
-        if polls {
-            return Verdict::Answer(Answer::TimedOut);
+        if is_poll {
+            return CommandStatus::Reply(CommandReply::TimedOut);
         }
-        self.park(
+        self.block(
             session,
             tubes,
             timeout.map(|timeout| self.meta.now.after(timeout)),
             None,
         );
-        Verdict::Parked
+        CommandStatus::Blocked
     }
 
     /// That very job: ready, delayed or buried, in whatever tube, paused or not.
@@ -56,49 +56,59 @@ impl Machine {
     /// [`Answer::NotFound`] if there is none or somebody holds it, the asker included.
     ///
     /// Source: protocol 5.4.
-    pub(super) fn reserve_job(&mut self, session: SessionId, id: JobId) -> Answer {
-        if self.holds.contains_key(&id) {
-            return Answer::NotFound;
+    pub(super) fn reserve_job(&mut self, session: SessionId, id: JobId) -> CommandReply {
+        if self.reservations.contains_key(&id) {
+            return CommandReply::NotFound;
         }
-        self.hold(id, session).unwrap_or(Answer::NotFound)
+        self.start_reservation(id, session)
+            .unwrap_or(CommandReply::NotFound)
     }
 
     /// Begins a hold: one reservation more, a whole TTR from now. `None` if there is no such job, or it has expired.
-    pub(super) fn hold(&mut self, id: JobId, holder: SessionId) -> Option<Answer> {
+    pub(super) fn start_reservation(
+        &mut self,
+        id: JobId,
+        holder: SessionId,
+    ) -> Option<CommandReply> {
         let (ttr, body_bytes) = self
             .jobs
             .get(id)
             .map(|job| (self.ttr_of(job), job.body_bytes))?;
-        Some(Answer::Reserved {
+        Some(CommandReply::Reserved {
             job: id,
-            attempt: self.hold_for(id, holder, ttr)?,
+            attempt: self.start_reservation_for(id, holder, ttr)?,
             body_bytes,
             trailer_bytes: self.trailer_bytes(id),
         })
     }
 
     /// The same for so long. Which attempt it is.
-    pub(super) fn hold_for(&mut self, id: JobId, holder: SessionId, ttr: Seconds) -> Option<u32> {
+    pub(super) fn start_reservation_for(
+        &mut self,
+        id: JobId,
+        holder: SessionId,
+        ttr: Seconds,
+    ) -> Option<u32> {
         let job = self.jobs.get(id).filter(|_| !self.is_expired(id))?;
         let (tube, body_bytes) = (job.tube, job.body_bytes);
         let attempt = job.reserves.saturating_add(1);
         let deadline = self.meta.now.after(ttr);
-        let sequence = self.take_sequence();
+        let sequence = self.allocate_sequence();
         let state = JobState::Reserved {
             holder,
             deadline,
             sequence,
-            since: match self.meta.feature_level >= level::UNSEEN_FROM {
+            reserved_at: match self.meta.feature_level >= level::UNDELIVERED_MIN_LEVEL {
                 true => self.meta.now,
                 false => Timestamp(0),
             },
-            length: match self.is_level_3_queue(tube) {
+            initial_ttr: match self.is_level_3_queue(tube) {
                 true => ttr,
                 false => Seconds(0),
             },
         };
-        self.shift(id, state, |job| job.reserves = attempt);
-        self.started(id, tube, body_bytes);
+        self.transition(id, state, |job| job.reserves = attempt);
+        self.on_delivery_started(id, tube, body_bytes);
         if let Some(tube) = self.tubes.get_mut(tube) {
             tube.last_reserved.0 = self.meta.now;
         }
@@ -106,11 +116,11 @@ impl Machine {
     }
 
     /// The smallest (priority, order) over the heads of these tubes; their order plays no part.
-    pub(super) fn best_of(&self, tubes: &[TubeName]) -> Option<JobId> {
+    pub(super) fn best_job(&self, tubes: &[TubeName]) -> Option<JobId> {
         tubes
             .iter()
-            .filter_map(|name| self.next_to_deliver(self.tube_named(name)?))
+            .filter_map(|name| self.next_to_deliver(self.tube_by_name(name)?))
             .min()
-            .map(|place| place.job)
+            .map(|key| key.job)
     }
 }

@@ -7,7 +7,7 @@ use trellis_types::{
 };
 
 use super::Machine;
-use crate::{Key, MisplacedTube, RoutingTable, managed::Refusal};
+use crate::{Key, MisplacedTube, RoutingTable, managed::QueueError};
 
 impl Machine {
     /// Takes that group's ids from now on. Only who never had a job can: others might still name one.
@@ -19,24 +19,24 @@ impl Machine {
 
     pub(super) fn set_routing(&mut self, table: &RoutingTable) {
         if table.version > self.routing_version() {
-            self.touch(Key::Routing);
+            self.mark_dirty(Key::Routing);
             self.routing = Some(Box::new(table.clone()));
         }
     }
 
     /// Whether this group takes no new jobs of a tube.
-    pub(super) fn is_elsewhere(&self, tube: &TubeName) -> bool {
+    pub(super) fn rejects_puts_to(&self, tube: &TubeName) -> bool {
         self.routing
             .as_ref()
-            .is_some_and(|table| table.taker(tube) != Some(self.group()))
+            .is_some_and(|table| table.put_target(tube) != Some(self.group()))
             && !planted(Bug::PutIgnoresOwner)
     }
 
     /// Why there is no such queue here.
-    pub(super) fn without_queue(&self, tube: &TubeName) -> Refusal {
-        match self.is_elsewhere(tube) {
-            true => Refusal::Elsewhere,
-            false => Refusal::NoQueue,
+    pub(super) fn missing_queue_error(&self, tube: &TubeName) -> QueueError {
+        match self.rejects_puts_to(tube) {
+            true => QueueError::WrongGroup,
+            false => QueueError::NoQueue,
         }
     }
 
@@ -64,19 +64,19 @@ impl Machine {
     /// The first tube whose owner changes, though not to this group, and that can't be given away, because it has
     /// jobs or is a queue. Not those that the table has long given to others: after group 0 was restored from a
     /// backup they are here until their rules are made again. Looks at all tubes.
-    pub fn misplaced(&self) -> Option<MisplacedTube> {
+    pub fn first_misplaced_tube(&self) -> Option<MisplacedTube> {
         let table = self.routing.as_ref()?;
-        let own = self.group();
+        let own_group = self.group();
         self.tubes
             .values()
             .filter(|tube| tube.has_jobs() || tube.managed.is_some())
             .find(|tube| {
-                let next = table.next_owner(&tube.name);
-                next != own && next != table.owner(&tube.name)
+                let next_owner = table.next_owner(&tube.name);
+                next_owner != own_group && next_owner != table.owner(&tube.name)
             })
             .map(|tube| MisplacedTube {
                 name: tube.name.clone(),
-                jobs: tube.jobs(),
+                jobs: tube.job_count(),
                 is_queue: tube.managed.is_some(),
             })
     }

@@ -8,45 +8,45 @@ use trellis_types::{
     seeded::{self, Bug, planted},
 };
 
-use super::{Machine, managed::Abandonment};
+use super::{Machine, managed::AbandonReason};
 use crate::{
-    Answer, Event, Outcome, Unseen, WaitRow, WorkerInfo, level,
-    managed::{AttemptOutcome, PullTerms, Told},
+    BlockedReserveRow, CommandReply, Event, Outcome, UndeliveredJobs, WorkerInfo, level,
+    managed::{AttemptOutcome, ManagedReply, PullOptions},
 };
 
 /// A client, as long as it holds, waits or has identified itself.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Session {
-    pub(super) wait: Option<Wait>,
+    pub(super) blocked_reserve: Option<BlockedReserve>,
     pub(super) worker: Option<Arc<WorkerInfo>>,
     /// Its holds in order of reservation.
-    pub(super) holds: BTreeMap<u64, JobId>,
+    pub(super) reservations: BTreeMap<u64, JobId>,
     /// Its holds by deadline.
     pub(super) deadlines: BTreeSet<(Timestamp, JobId)>,
 }
 
 /// A parked reserve.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Wait {
+pub(super) struct BlockedReserve {
     /// Its place in line.
     pub(super) sequence: u64,
     /// What it watches; no name twice.
     pub(super) tubes: Box<[TubeName]>,
     /// When it times out.
-    pub(super) until: Option<Timestamp>,
+    pub(super) timeout_at: Option<Timestamp>,
     /// When it ends with `DEADLINE_SOON`; follows from the session's holds.
-    pub(super) margin: Option<Timestamp>,
+    pub(super) deadline_soon_at: Option<Timestamp>,
     /// What it waits for if it is a pull.
-    pub(super) pull: Option<PullTerms>,
+    pub(super) pull: Option<PullOptions>,
 }
 
-impl Wait {
-    pub(super) fn row(&self, session: SessionId) -> WaitRow {
-        WaitRow {
+impl BlockedReserve {
+    pub(super) fn row(&self, session: SessionId) -> BlockedReserveRow {
+        BlockedReserveRow {
             session,
             sequence: self.sequence,
             tubes: self.tubes.to_vec(),
-            until: self.until,
+            timeout_at: self.timeout_at,
             pull: self.pull.clone(),
         }
     }
@@ -54,29 +54,32 @@ impl Wait {
 
 impl Session {
     pub(super) fn is_idle(&self) -> bool {
-        self.wait.is_none() && self.holds.is_empty() && self.worker.is_none()
+        self.blocked_reserve.is_none() && self.reservations.is_empty() && self.worker.is_none()
     }
 }
 
 impl Machine {
     pub(super) fn session(&self, id: SessionId) -> Option<&Session> {
-        self.origins.get(&id.origin)?.sessions.get(&id.connection)
+        self.incarnations
+            .get(&id.incarnation)?
+            .sessions
+            .get(&id.connection)
     }
 
-    pub(super) fn is_parked(&self, id: SessionId) -> bool {
+    pub(super) fn is_blocked(&self, id: SessionId) -> bool {
         self.session(id)
-            .is_some_and(|session| session.wait.is_some())
+            .is_some_and(|session| session.blocked_reserve.is_some())
     }
 
     /// Forgets a session of which there is nothing left to know.
-    pub(super) fn drop_idle(&mut self, id: SessionId) {
-        if let Some(live) = self.origins.get_mut(&id.origin)
-            && live
+    pub(super) fn remove_session_if_idle(&mut self, id: SessionId) {
+        if let Some(state) = self.incarnations.get_mut(&id.incarnation)
+            && state
                 .sessions
                 .get(&id.connection)
                 .is_some_and(Session::is_idle)
         {
-            live.sessions.remove(&id.connection);
+            state.sessions.remove(&id.connection);
         }
     }
 
@@ -84,13 +87,18 @@ impl Machine {
     /// the safety margin, or the client has half-closed and will be sent no job any more.
     ///
     /// Source: protocol 1.10, 6.6 and 6.7.
-    pub(super) fn end_wait(&mut self, session: SessionId, answer: Answer, out: &mut Outcome) {
-        if let Some(wait) = self.unpark(session) {
-            let answer = match wait.pull {
-                Some(_) => Answer::Told(Box::new(Told::Pulled(Vec::new()))),
-                None => answer,
+    pub(super) fn finish_blocked_reserve(
+        &mut self,
+        session: SessionId,
+        reply: CommandReply,
+        out: &mut Outcome,
+    ) {
+        if let Some(blocked) = self.unblock(session) {
+            let reply = match blocked.pull {
+                Some(_) => CommandReply::Managed(Box::new(ManagedReply::Pulled(Vec::new()))),
+                None => reply,
             };
-            out.events.push(Event::Deferred { session, answer });
+            out.events.push(Event::DeferredReply { session, reply });
         }
     }
 
@@ -104,34 +112,42 @@ impl Machine {
     pub(super) fn close_session(
         &mut self,
         session: SessionId,
-        unseen: &Unseen,
+        undelivered: &UndeliveredJobs,
         lost: bool,
         keep_ms: u64,
         out: &mut Outcome,
     ) {
         if !planted(Bug::GrantToDeadSession) {
-            self.unpark(session);
+            self.unblock(session);
         }
-        let mut holds: Vec<(u64, JobId)> = self
+        let mut reservations: Vec<(u64, JobId)> = self
             .session(session)
-            .map(|session| session.holds.iter().map(|(at, job)| (*at, *job)).collect())
+            .map(|session| {
+                session
+                    .reservations
+                    .iter()
+                    .map(|(seq, job)| (*seq, *job))
+                    .collect()
+            })
             .unwrap_or_default();
-        seeded::map_order(&mut holds);
-        let counts = self.meta.feature_level >= level::UNSEEN_FROM;
-        for (sequence, job) in holds {
-            let unseen =
-                unseen.from.is_some_and(|from| sequence >= from) || unseen.jobs.contains(&job);
-            if unseen && counts {
-                self.make_ready_unseen(job, out);
+        seeded::map_order(&mut reservations);
+        let tracks_undelivered = self.meta.feature_level >= level::UNDELIVERED_MIN_LEVEL;
+        for (sequence, job) in reservations {
+            let undelivered = undelivered
+                .from_sequence
+                .is_some_and(|first_undelivered| sequence >= first_undelivered)
+                || undelivered.jobs.contains(&job);
+            if undelivered && tracks_undelivered {
+                self.make_ready_undelivered(job, out);
             } else if self.orphan(job, self.meta.now.after_ms(keep_ms)) {
                 continue;
             } else if lost && self.queue_of(job).is_some() {
-                self.abandon(job, Abandonment::Disconnected, |_| {}, out);
+                self.abandon(job, AbandonReason::Disconnected, |_| {}, out);
             } else {
                 self.record_attempt(job, AttemptOutcome::Released);
                 self.make_ready(job, out);
             }
         }
-        self.forget_worker(session);
+        self.clear_worker(session);
     }
 }

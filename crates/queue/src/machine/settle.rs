@@ -4,48 +4,48 @@
 use trellis_types::{JobId, Priority, Seconds, SessionId};
 
 use super::{
-    Hold, Machine,
-    jobs::Standing,
-    managed::{Departure, Failure},
+    Machine, Reservation,
+    jobs::PackedState,
+    managed::{Failure, RemovalReason},
 };
-use crate::{Answer, JobState, Key, Outcome, TubeId, managed::AttemptOutcome};
+use crate::{CommandReply, JobState, Key, Outcome, TubeId, managed::AttemptOutcome};
 
 impl Machine {
     /// Ends a job. A held one can only be deleted by its holder, any other by anybody.
     ///
     /// Source: protocol 5.5.
-    pub(super) fn delete(&mut self, session: SessionId, id: JobId) -> Answer {
+    pub(super) fn delete(&mut self, session: SessionId, id: JobId) -> CommandReply {
         let Some(job) = self.jobs.get(id) else {
-            return Answer::NotFound;
+            return CommandReply::NotFound;
         };
         if self
-            .holds
+            .reservations
             .get(&id)
-            .is_some_and(|hold| hold.holder != session)
+            .is_some_and(|reservation| reservation.holder != session)
         {
-            return Answer::NotFound;
+            return CommandReply::NotFound;
         }
         let (tube, bytes) = (job.tube, job.body_bytes);
-        let is_held = job.standing == Standing::Reserved;
+        let is_reserved = job.state == PackedState::Reserved;
         self.count_delete(tube);
         if self.managed(tube).is_some() {
-            self.meter(tube, bytes);
+            self.meter_operations(tube, bytes);
             self.record_attempt(id, AttemptOutcome::Done);
-            self.depart(
+            self.remove_message(
                 id,
-                match is_held {
-                    true => Departure::Done,
-                    false => Departure::Deleted,
+                match is_reserved {
+                    true => RemovalReason::Done,
+                    false => RemovalReason::Deleted,
                 },
             );
         } else {
-            self.dismiss(id);
+            self.remove_job(id);
         }
-        Answer::Deleted
+        CommandReply::Deleted
     }
 
     pub(super) fn count_delete(&mut self, tube: TubeId) {
-        self.touch(Key::Tube(tube));
+        self.mark_dirty(Key::Tube(tube));
         if let Some(tube) = self.tubes.get_mut(tube) {
             tube.deletes = tube.deletes.saturating_add(1);
         }
@@ -63,16 +63,16 @@ impl Machine {
         priority: Priority,
         delay: Seconds,
         out: &mut Outcome,
-    ) -> Answer {
-        if self.hold_of(session, id).is_none() {
-            return Answer::NotFound;
+    ) -> CommandReply {
+        if self.reservation_of(session, id).is_none() {
+            return CommandReply::NotFound;
         }
-        let is_ordered = self.lane_of(id).is_some()
+        let is_ordered = self.message_group_of(id).is_some()
             && self
                 .queue_of(id)
                 .and_then(|tube| self.managed(tube))
-                .is_some_and(|managed| managed.queue.policy.per_key.ordered);
-        let change = |job: &mut super::jobs::Job| {
+                .is_some_and(|managed| managed.config.policy.per_key.ordered);
+        let update = |job: &mut super::jobs::Job| {
             if !is_ordered {
                 job.priority = priority;
             }
@@ -81,7 +81,7 @@ impl Machine {
         };
         if let Some(tube) = self.queue_of(id) {
             let bytes = self.jobs.get(id).map_or(0, |job| job.body_bytes);
-            self.meter(tube, bytes);
+            self.meter_operations(tube, bytes);
             // `change` overwrites the delay from which the start is computed.
             self.pin_retention_start(id);
             let failure = Failure {
@@ -89,53 +89,62 @@ impl Machine {
                 ..Failure::default()
             };
             self.record_attempt(id, AttemptOutcome::Failed);
-            self.fail(id, failure, change, out);
-            return Answer::Released;
+            self.fail_delivery(id, failure, update, out);
+            return CommandReply::Released;
         }
-        self.give_back(id, delay.as_ms(), change, out);
-        Answer::Released
+        self.requeue(id, delay.as_ms(), update, out);
+        CommandReply::Released
     }
 
     /// Lays a held job aside, behind the tube's earlier burials, with a new priority.
     ///
     /// Source: protocol 5.7.
-    pub(super) fn bury(&mut self, session: SessionId, id: JobId, priority: Priority) -> Answer {
-        if self.hold_of(session, id).is_none() {
-            return Answer::NotFound;
+    pub(super) fn bury(
+        &mut self,
+        session: SessionId,
+        id: JobId,
+        priority: Priority,
+    ) -> CommandReply {
+        if self.reservation_of(session, id).is_none() {
+            return CommandReply::NotFound;
         }
         if self.queue_of(id).is_some() {
             self.record_attempt(id, AttemptOutcome::Buried);
-            self.forget_dedup(id);
+            self.release_dedup(id);
         }
-        let sequence = self.take_sequence();
-        self.shift(id, JobState::Buried { sequence }, |job| {
+        let sequence = self.allocate_sequence();
+        self.transition(id, JobState::Buried { sequence }, |job| {
             job.priority = priority;
             job.buries = job.buries.saturating_add(1);
         });
-        Answer::Buried
+        CommandReply::Buried
     }
 
     /// Starts the TTR again. The hold keeps its place among the holds of its session.
     ///
     /// Source: protocol 5.8.
-    pub(super) fn touch_job(&mut self, session: SessionId, id: JobId) -> Answer {
-        if self.hold_of(session, id).is_none() {
-            return Answer::NotFound;
+    pub(super) fn touch_job(&mut self, session: SessionId, id: JobId) -> CommandReply {
+        if self.reservation_of(session, id).is_none() {
+            return CommandReply::NotFound;
         }
-        let Some(ttr) = self.hold_length(id) else {
-            return Answer::NotFound;
+        let Some(ttr) = self.reservation_length(id) else {
+            return CommandReply::NotFound;
         };
-        self.extend(id, ttr);
-        Answer::Touched
+        self.extend_reservation(id, ttr);
+        CommandReply::Touched
     }
 
     /// A hold ends so long after now. It keeps its holder, and its place among the holds of its session.
-    pub(super) fn extend(&mut self, id: JobId, ttr: Seconds) {
-        let Some(hold) = self.holds.get(&id).copied() else {
+    pub(super) fn extend_reservation(&mut self, id: JobId, ttr: Seconds) {
+        let Some(reservation) = self.reservations.get(&id).copied() else {
             return;
         };
         let deadline = self.meta.now.after(ttr);
-        let state = Hold { deadline, ..hold }.state();
-        self.shift(id, state, |_| {});
+        let state = Reservation {
+            deadline,
+            ..reservation
+        }
+        .state();
+        self.transition(id, state, |_| {});
     }
 }

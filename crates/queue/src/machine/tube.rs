@@ -1,13 +1,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use trellis_types::{JobId, OriginId, Priority, Seconds, Timestamp, TubeName};
+use trellis_types::{IncarnationId, JobId, Priority, Seconds, Timestamp, TubeName};
 
 use super::{
     Machine,
-    jobs::Place,
-    managed::{Managed, UNKEYED},
+    jobs::ReadyKey,
+    managed::{ManagedQueue, UNKEYED},
 };
-use crate::{JobState, Key, TubeId, TubeRow, managed::LaneId};
+use crate::{JobState, Key, TubeId, TubeRow, managed::MessageGroupId};
 
 /// A tube that exists, with its jobs in the orders in which they are asked for. Who waits for it
 /// stands with the origins, by name, because a wait outlives the tube.
@@ -15,14 +15,14 @@ use crate::{JobState, Key, TubeId, TubeRow, managed::LaneId};
 pub(super) struct Tube {
     pub(super) name: TubeName,
     /// In order; at most one of each node.
-    pub(super) references: Vec<OriginId>,
+    pub(super) references: Vec<IncarnationId>,
     /// Length of the running pause; 0 if none.
     pub(super) pause: Seconds,
     pub(super) pause_until: Timestamp,
     pub(super) total_jobs: u64,
     pub(super) deletes: u64,
     pub(super) pauses: u64,
-    pub(super) ready: BTreeSet<Place>,
+    pub(super) ready: BTreeSet<ReadyKey>,
     pub(super) urgent: u64,
     pub(super) delayed: BTreeSet<(Timestamp, JobId)>,
     /// Held jobs.
@@ -32,7 +32,7 @@ pub(super) struct Tube {
     /// Of all its bodies.
     pub(super) bytes: u64,
     /// What makes it a queue, if it is one.
-    pub(super) managed: Option<Box<Managed>>,
+    pub(super) managed: Option<Box<ManagedQueue>>,
     pub(super) last_reserved: LastReserved,
 }
 
@@ -94,16 +94,16 @@ impl Tube {
     }
 
     /// Notes that sessions of `origin` use or watch it.
-    pub(super) fn refer(&mut self, origin: OriginId) {
-        if let Err(at) = self.references.binary_search(&origin) {
-            self.references.insert(at, origin);
+    pub(super) fn add_reference(&mut self, incarnation: IncarnationId) {
+        if let Err(index) = self.references.binary_search(&incarnation) {
+            self.references.insert(index, incarnation);
         }
     }
 
     /// Notes that none of them does any more.
-    pub(super) fn forget(&mut self, origin: OriginId) {
-        if let Ok(at) = self.references.binary_search(&origin) {
-            self.references.remove(at);
+    pub(super) fn remove_reference(&mut self, incarnation: IncarnationId) {
+        if let Ok(index) = self.references.binary_search(&incarnation) {
+            self.references.remove(index);
         }
     }
 
@@ -113,9 +113,10 @@ impl Tube {
     }
 
     /// The best ready job, unless a pause or a limit holds it back. See [`Machine::next_to_deliver`].
-    pub(super) fn first_deliverable(&self) -> Option<Place> {
-        let is_held_back = |managed: &Managed| managed.is_held_back(self.reserved);
-        if self.is_paused() || self.managed.as_deref().is_some_and(is_held_back) {
+    pub(super) fn first_deliverable(&self) -> Option<ReadyKey> {
+        let is_delivery_blocked =
+            |managed: &ManagedQueue| managed.is_delivery_blocked(self.reserved);
+        if self.is_paused() || self.managed.as_deref().is_some_and(is_delivery_blocked) {
             None
         } else {
             self.ready.first().copied()
@@ -123,36 +124,36 @@ impl Tube {
     }
 
     /// The first ready job of each priority, the most urgent one first.
-    pub(super) fn firsts(&self) -> impl Iterator<Item = JobId> + '_ {
+    pub(super) fn priority_heads(&self) -> impl Iterator<Item = JobId> + '_ {
         let first = self.ready.first();
-        let firsts = std::iter::successors(first, |place| {
-            let above = Place {
-                priority: Priority(place.priority.0.checked_add(1)?),
+        let heads = std::iter::successors(first, |key| {
+            let next_priority = ReadyKey {
+                priority: Priority(key.priority.0.checked_add(1)?),
                 order: 0,
                 job: JobId(0),
             };
-            self.ready.range(above..).next()
+            self.ready.range(next_priority..).next()
         });
-        firsts.map(|place| place.job)
+        heads.map(|key| key.job)
     }
 
     /// Its ready jobs, also those behind another one of their key.
-    pub(super) fn ready_jobs(&self) -> u64 {
+    pub(super) fn ready_count(&self) -> u64 {
         let ready = match &self.managed {
             None => self.ready.len(),
             Some(managed) => self
                 .ready
                 .len()
-                .saturating_sub(managed.shown)
-                .saturating_add(managed.keyed.len()),
+                .saturating_sub(managed.head_count)
+                .saturating_add(managed.keyed_ready.len()),
         };
         u64::try_from(ready).unwrap_or(u64::MAX)
     }
 
     /// All its jobs.
-    pub(super) fn jobs(&self) -> u64 {
+    pub(super) fn job_count(&self) -> u64 {
         let others = self.delayed.len().saturating_add(self.buried.len());
-        self.ready_jobs()
+        self.ready_count()
             .saturating_add(u64::try_from(others).unwrap_or(u64::MAX))
             .saturating_add(self.reserved)
     }
@@ -165,12 +166,12 @@ impl Tube {
             || self
                 .managed
                 .as_ref()
-                .is_some_and(|managed| !managed.keyed.is_empty())
+                .is_some_and(|managed| !managed.keyed_ready.is_empty())
     }
 
     /// Whether it exists of its own right (protocol 4.2): it has jobs or references, or is
     /// `default`, or a queue.
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(super) fn is_in_use(&self) -> bool {
         self.name.is_default()
             || !self.references.is_empty()
             || self.managed.is_some()
@@ -185,54 +186,68 @@ impl Tube {
     }
 
     /// `lane` is that of its key, if the job has one.
-    pub(super) fn enter(&mut self, place: Place, state: JobState, lane: Option<LaneId>) {
-        if let (Some(lane), Some(managed)) = (lane, &mut self.managed) {
+    pub(super) fn index_job(
+        &mut self,
+        key: ReadyKey,
+        state: JobState,
+        message_group: Option<MessageGroupId>,
+    ) {
+        if let (Some(message_group), Some(managed)) = (message_group, &mut self.managed) {
             managed
-                .by_arrival
-                .of_state(state)
-                .insert((lane, place.order, place.job));
+                .arrival_order
+                .set_for_state(state)
+                .insert((message_group, key.order, key.job));
         }
-        let lane = lane.or(self.shares_turn().then_some(UNKEYED));
+        let message_group = message_group.or(self.shares_turn().then_some(UNKEYED));
         match state {
             JobState::Ready => {
-                match (lane, &mut self.managed) {
-                    (Some(lane), Some(managed)) => managed.keyed.insert((lane, place)),
-                    _ => self.ready.insert(place),
+                match (message_group, &mut self.managed) {
+                    (Some(message_group), Some(managed)) => {
+                        managed.keyed_ready.insert((message_group, key))
+                    }
+                    _ => self.ready.insert(key),
                 };
-                if place.priority.is_urgent() {
+                if key.priority.is_urgent() {
                     self.urgent = self.urgent.saturating_add(1);
                 }
             }
             JobState::Delayed { until } => {
-                self.delayed.insert((until, place.job));
+                self.delayed.insert((until, key.job));
             }
             JobState::Reserved { .. } => self.reserved = self.reserved.saturating_add(1),
             JobState::Buried { sequence } => {
-                self.buried.insert(sequence, place.job);
+                self.buried.insert(sequence, key.job);
             }
         }
     }
 
-    pub(super) fn leave(&mut self, place: Place, state: JobState, lane: Option<LaneId>) {
-        if let (Some(lane), Some(managed)) = (lane, &mut self.managed) {
+    pub(super) fn unindex_job(
+        &mut self,
+        key: ReadyKey,
+        state: JobState,
+        message_group: Option<MessageGroupId>,
+    ) {
+        if let (Some(message_group), Some(managed)) = (message_group, &mut self.managed) {
             managed
-                .by_arrival
-                .of_state(state)
-                .remove(&(lane, place.order, place.job));
+                .arrival_order
+                .set_for_state(state)
+                .remove(&(message_group, key.order, key.job));
         }
-        let lane = lane.or(self.shares_turn().then_some(UNKEYED));
+        let message_group = message_group.or(self.shares_turn().then_some(UNKEYED));
         match state {
             JobState::Ready => {
-                match (lane, &mut self.managed) {
-                    (Some(lane), Some(managed)) => managed.keyed.remove(&(lane, place)),
-                    _ => self.ready.remove(&place),
+                match (message_group, &mut self.managed) {
+                    (Some(message_group), Some(managed)) => {
+                        managed.keyed_ready.remove(&(message_group, key))
+                    }
+                    _ => self.ready.remove(&key),
                 };
-                if place.priority.is_urgent() {
+                if key.priority.is_urgent() {
                     self.urgent = self.urgent.saturating_sub(1);
                 }
             }
             JobState::Delayed { until } => {
-                self.delayed.remove(&(until, place.job));
+                self.delayed.remove(&(until, key.job));
             }
             JobState::Reserved { .. } => self.reserved = self.reserved.saturating_sub(1),
             JobState::Buried { sequence } => {
@@ -243,13 +258,13 @@ impl Tube {
 }
 
 impl Machine {
-    pub(super) fn tube_named(&self, name: &TubeName) -> Option<&Tube> {
-        self.tubes.get(*self.names.get(name)?)
+    pub(super) fn tube_by_name(&self, name: &TubeName) -> Option<&Tube> {
+        self.tubes.get(*self.tube_ids.get(name)?)
     }
 
     /// The tube of this name, created if need be; `None` if that would be one too many.
-    pub(super) fn open_tube(&mut self, name: &TubeName) -> Option<TubeId> {
-        if let Some(id) = self.names.get(name) {
+    pub(super) fn get_or_create_tube(&mut self, name: &TubeName) -> Option<TubeId> {
+        if let Some(id) = self.tube_ids.get(name) {
             return Some(*id);
         }
         let tubes = u64::try_from(self.tubes.len()).unwrap_or(u64::MAX);
@@ -259,8 +274,8 @@ impl Machine {
     pub(super) fn create_tube(&mut self, name: TubeName) -> TubeId {
         let id = TubeId(self.meta.next_tube);
         self.meta.next_tube = id.0.saturating_add(1);
-        self.touch(Key::Tube(id));
-        self.names.insert(name.clone(), id);
+        self.mark_dirty(Key::Tube(id));
+        self.tube_ids.insert(name.clone(), id);
         self.tubes.insert(id, Tube::new(name));
         id
     }
@@ -268,14 +283,14 @@ impl Machine {
     /// Ends the tube if nothing keeps it any more; its counters and its pause go with it.
     ///
     /// Source: design 7.8; protocol 4.2.
-    pub(super) fn reap_tube(&mut self, id: TubeId) {
-        if self.tubes.get(id).is_none_or(Tube::is_wanted) {
+    pub(super) fn remove_tube_if_unused(&mut self, id: TubeId) {
+        if self.tubes.get(id).is_none_or(Tube::is_in_use) {
             return;
         }
-        self.touch(Key::Tube(id));
+        self.mark_dirty(Key::Tube(id));
         if let Some(tube) = self.tubes.remove(id) {
-            self.names.remove(&tube.name);
-            self.due.pauses.remove(&(tube.pause_until, id));
+            self.tube_ids.remove(&tube.name);
+            self.timers.pauses.remove(&(tube.pause_until, id));
         }
     }
 }

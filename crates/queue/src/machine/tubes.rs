@@ -94,12 +94,15 @@ mod tests {
     }
 
     #[test]
-    fn tubes_are_found_and_listed_by_id_whatever_the_order_of_arrival() {
+    fn tubes_are_found_and_listed_by_id_in_any_insertion_order() {
         let mut tubes = Tubes::default();
         for id in [70, 3, 1, 32, 31, 64, 2, u64::MAX] {
             assert!(tubes.insert(TubeId(id), tube(id)));
         }
-        assert!(!tubes.insert(TubeId(32), tube(33)), "an id names one tube");
+        assert!(
+            !tubes.insert(TubeId(32), tube(33)),
+            "a duplicate ID is rejected"
+        );
         assert_eq!(tubes.get(TubeId(32)), Some(&tube(32)));
         let listed: Vec<u64> = tubes.iter().map(|(id, _)| id.0).collect();
         assert_eq!(listed, [1, 2, 3, 31, 32, 64, 70, u64::MAX]);
@@ -108,13 +111,13 @@ mod tests {
         assert_eq!(tubes.remove(TubeId(31)), Some(tube(31)));
         assert_eq!(tubes.remove(TubeId(31)), None);
         assert_eq!(tubes.get(TubeId(31)), None);
-        assert_eq!(tubes.get(TubeId(30)), None, "never there");
+        assert_eq!(tubes.get(TubeId(30)), None, "this ID was never inserted");
         assert_eq!(tubes.get_mut(TubeId(32)), Some(&mut tube(32)));
         assert_eq!(tubes.len(), 7);
     }
 
     #[test]
-    fn nothing_is_left_of_tubes_that_are_gone() {
+    fn empty_pages_are_removed() {
         let mut tubes = Tubes::default();
         for id in 0..1_000 {
             tubes.insert(TubeId(id), tube(id));

@@ -5,75 +5,92 @@ use std::sync::Arc;
 
 use trellis_types::{JobId, SessionId, TubeName};
 
-use super::{Machine, managed::HOLDER_BYTES};
+use super::{Machine, managed::PULL_WORKER_BYTES};
 use crate::{Key, WorkerInfo};
 
 impl Machine {
     pub(super) fn identify(&mut self, session: SessionId, worker: &Arc<WorkerInfo>) {
         if self.at_level_3() {
-            self.touch(Key::Worker(session));
+            self.mark_dirty(Key::Worker(session));
             self.set_worker(session, worker.clone());
         }
     }
 
     /// Returns false if the origin is not open or the session had a worker.
     pub(super) fn set_worker(&mut self, session: SessionId, worker: Arc<WorkerInfo>) -> bool {
-        self.origins.get_mut(&session.origin).is_some_and(|live| {
-            let known = live.sessions.entry(session.connection).or_default();
-            known.worker.replace(worker).is_none()
-        })
+        self.incarnations
+            .get_mut(&session.incarnation)
+            .is_some_and(|state| {
+                let session_state = state.sessions.entry(session.connection).or_default();
+                session_state.worker.replace(worker).is_none()
+            })
     }
 
-    pub(super) fn forget_worker(&mut self, session: SessionId) {
-        if self.session(session).is_none_or(|it| it.worker.is_none()) {
+    pub(super) fn clear_worker(&mut self, session: SessionId) {
+        if self
+            .session(session)
+            .is_none_or(|current| current.worker.is_none())
+        {
             return;
         }
-        self.touch(Key::Worker(session));
-        let live = self.origins.get_mut(&session.origin);
-        if let Some(known) = live.and_then(|live| live.sessions.get_mut(&session.connection)) {
-            known.worker = None;
+        self.mark_dirty(Key::Worker(session));
+        let state = self.incarnations.get_mut(&session.incarnation);
+        if let Some(session_state) =
+            state.and_then(|state| state.sessions.get_mut(&session.connection))
+        {
+            session_state.worker = None;
         }
-        self.drop_idle(session);
+        self.remove_session_if_idle(session);
     }
 
     /// Names the worker of a hold that has just begun. A delivery is never refused for lack of memory for this.
-    pub(super) fn name_holder(&mut self, job: JobId, worker: Option<&Arc<WorkerInfo>>) {
-        if let Some(worker) = worker.filter(|_| self.at_level_3() && self.has_memory_for_holder()) {
-            self.resize(0, HOLDER_BYTES);
-            self.holders.insert(job, worker.clone());
+    pub(super) fn set_pull_worker(&mut self, job: JobId, worker: Option<&Arc<WorkerInfo>>) {
+        if let Some(worker) =
+            worker.filter(|_| self.at_level_3() && self.has_memory_for_pull_worker())
+        {
+            self.account_memory(0, PULL_WORKER_BYTES);
+            self.pull_workers.insert(job, worker.clone());
         }
     }
 
-    pub(super) fn forget_holder(&mut self, job: JobId) {
-        if self.holders.remove(&job).is_some() {
-            self.resize(HOLDER_BYTES, 0);
+    pub(super) fn clear_pull_worker(&mut self, job: JobId) {
+        if self.pull_workers.remove(&job).is_some() {
+            self.account_memory(PULL_WORKER_BYTES, 0);
         }
     }
 
     /// The worker that holds a job, if it is known.
     pub fn worker_of(&self, job: JobId) -> Option<&Arc<WorkerInfo>> {
-        let of_session = || self.session(self.holds.get(&job)?.holder)?.worker.as_ref();
-        self.holders.get(&job).or_else(of_session)
+        let session_worker = || {
+            self.session(self.reservations.get(&job)?.holder)?
+                .worker
+                .as_ref()
+        };
+        self.pull_workers.get(&job).or_else(session_worker)
     }
 
     /// The sessions from `from` on that hold, wait or have identified themselves: each with its worker, if that is
     /// known, and the tubes for which it waits.
-    pub fn waiters(
+    pub fn sessions_from(
         &self,
         from: SessionId,
     ) -> impl Iterator<Item = (SessionId, Option<&Arc<WorkerInfo>>, &[TubeName])> {
-        self.origins
-            .range(from.origin..)
-            .flat_map(move |(&origin, live)| {
-                let first = (origin == from.origin).then_some(from.connection);
-                let sessions = live.sessions.range(first.unwrap_or_default()..);
+        self.incarnations
+            .range(from.incarnation..)
+            .flat_map(move |(&incarnation, state)| {
+                let first = (incarnation == from.incarnation).then_some(from.connection);
+                let sessions = state.sessions.range(first.unwrap_or_default()..);
                 sessions.map(move |(&connection, session)| {
-                    let wait = session.wait.as_ref();
-                    let of_pull = wait.and_then(|wait| wait.pull.as_ref()?.worker.as_ref());
+                    let blocked = session.blocked_reserve.as_ref();
+                    let pull_worker =
+                        blocked.and_then(|blocked| blocked.pull.as_ref()?.worker.as_ref());
                     (
-                        SessionId { origin, connection },
-                        of_pull.or(session.worker.as_ref()),
-                        wait.map_or(&[][..], |wait| &wait.tubes),
+                        SessionId {
+                            incarnation,
+                            connection,
+                        },
+                        pull_worker.or(session.worker.as_ref()),
+                        blocked.map_or(&[][..], |blocked| &blocked.tubes),
                     )
                 })
             })

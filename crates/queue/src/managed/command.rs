@@ -3,7 +3,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
-use super::{DocumentKind, Policy, Reason};
+use super::{DeadLetterReason, DocumentKind, Policy};
 use crate::WorkerInfo;
 
 /// Makes a tube a queue, or gives a queue another policy.
@@ -18,7 +18,7 @@ pub struct SetQueue {
     /// A random number; what is drawn in this queue is drawn with it. Kept from the first time.
     pub salt: u64,
     /// What the doors note about it. Opaque here.
-    pub notes: Bytes,
+    pub annotations: Bytes,
 }
 
 /// Makes a queue a plain tube again.
@@ -43,11 +43,11 @@ pub struct Purge {
 /// Puts messages into a queue. Each is taken or refused by itself, except that from level 4 a refusal also applies
 /// to the later messages of an ordered key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Send {
+pub struct SendCommand {
     /// Into which queue.
     pub tube: TubeName,
     /// By which a repeated request is known.
-    pub request: Option<Request>,
+    pub idempotency_key: Option<IdempotencyKey>,
     /// In their order.
     pub messages: Vec<Message>,
 }
@@ -62,7 +62,7 @@ pub struct Message {
     /// Milliseconds that it stays delayed.
     pub delay_ms: u64,
     /// Its place among those of equal priority.
-    pub order: Order,
+    pub position: QueuePosition,
     /// Whose turn it is part of.
     pub key: Option<String>,
     /// For people and filters; ascending, each name once.
@@ -70,12 +70,12 @@ pub struct Message {
     /// By which a second one of the same is known.
     pub dedup: Option<Dedup>,
     /// The state that it had in a backup (level 3).
-    pub imported: Option<Box<Imported>>,
+    pub imported: Option<Box<ImportedState>>,
     /// The length of the metadata at the end of `body`. It is stored with the body, but is not delivered as part of it
     /// (level 3).
     pub trailer_bytes: u32,
     /// Delays it until the delayed messages of its key are due, so that it cannot overtake them (level 3).
-    pub in_turn: bool,
+    pub keeps_key_order: bool,
     /// Its own time to run; `None` follows the queue's processing timeout (level 4).
     pub ttr: Option<Seconds>,
 }
@@ -88,8 +88,12 @@ impl Message {
         }
         let has_full_window = self
             .dedup
-            .is_some_and(|it| it.mode == DedupMode::FullWindow);
-        match self.imported.is_some() || self.trailer_bytes > 0 || self.in_turn || has_full_window {
+            .is_some_and(|dedup| dedup.mode == DedupMode::FullWindow);
+        match self.imported.is_some()
+            || self.trailer_bytes > 0
+            || self.keeps_key_order
+            || has_full_window
+        {
             true => crate::LEVEL_3,
             false => 2,
         }
@@ -98,7 +102,7 @@ impl Message {
 
 /// The state of a message that is imported from a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportedState {
     /// Failures that count against its retries.
     pub failures: u32,
     /// The error of the last failure.
@@ -110,16 +114,16 @@ pub struct Imported {
     /// Its own time to run; `None` follows the queue's processing timeout.
     pub timeout: Option<Seconds>,
     /// Where it died, if it is a dead letter.
-    pub death: Option<ImportedDeath>,
+    pub dead_letter: Option<ImportedDeadLetter>,
 }
 
 /// The origin of an imported dead letter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImportedDeath {
+pub struct ImportedDeadLetter {
     /// The source queue, which need not exist yet.
     pub queue: TubeName,
     /// Why it died.
-    pub reason: Reason,
+    pub reason: DeadLetterReason,
     /// Milliseconds since then.
     pub age_ms: u64,
     /// Its failures at that time.
@@ -128,10 +132,10 @@ pub struct ImportedDeath {
 
 /// A place among messages of equal priority; the smallest is served first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Order {
+pub enum QueuePosition {
     /// By its id; a message that returns gets its old place.
     #[default]
-    Own,
+    Default,
     /// Behind all that are there.
     Back,
     /// Before all that were placed so, newest first. Behind every other: only for a priority that has
@@ -166,22 +170,22 @@ pub enum DedupMode {
 
 /// By which a repeated request is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Request {
+pub struct IdempotencyKey {
     /// Of who asks, and what he calls it.
     pub hash: [u64; 2],
     /// The hash of the key together with the caller's identity. It replaces `hash` from feature level 3.
-    pub scoped: Option<[u64; 2]>,
+    pub scoped_hash: Option<[u64; 2]>,
     /// Of what is asked: the same name must mean the same.
     pub fingerprint: u64,
 }
 
 /// Takes messages, or waits for some.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pull {
+pub struct PullCommand {
     /// From which queue.
     pub tube: TubeName,
     /// At most so many.
-    pub max: u32,
+    pub messages_max: u32,
     /// Bodies of so many bytes together; one message always comes.
     pub bytes_max: u64,
     /// How long each may be kept; `None`: as long as the message says.
@@ -192,33 +196,33 @@ pub struct Pull {
     /// connection or a node. Else the session holds them.
     pub lease: bool,
     /// By which a repeated request is known.
-    pub request: Option<Request>,
+    pub idempotency_key: Option<IdempotencyKey>,
     /// Takes this message out of turn, if the queue's limits and its key allow it, and never waits (level 3).
-    pub only: Option<JobId>,
+    pub only_message: Option<JobId>,
     /// Takes consecutive messages of an ordered key together (level 3).
-    pub runs: bool,
+    pub consecutive: bool,
     /// Who pulls. Ignored below level 3.
     pub worker: Option<Arc<WorkerInfo>>,
 }
 
 /// Says what became of messages. Whoever names the newest attempt is heard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settle {
+pub struct SettleCommand {
     /// Of which queue. A message that died from there is reached, too.
     pub tube: TubeName,
     /// One after the other.
-    pub items: Vec<Settling>,
+    pub items: Vec<Settlement>,
 }
 
 /// What became of one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settling {
+pub struct Settlement {
     /// Which.
     pub job: JobId,
     /// Which delivery of it.
     pub attempt: u32,
     /// How it ended.
-    pub end: End,
+    pub disposition: Disposition,
     /// For history, if the delivery was a webhook.
     pub response: Option<WebhookResponse>,
 }
@@ -234,9 +238,9 @@ pub struct WebhookResponse {
 
 /// How a delivery ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum Disposition {
     /// The work is done.
-    Done,
+    Ack,
     /// It failed: the message is tried again later, or dies.
     Fail {
         /// Milliseconds that it stays away at least.
@@ -249,14 +253,14 @@ pub enum End {
         /// Milliseconds that it stays delayed.
         delay_ms: u64,
         /// Its place.
-        order: Order,
+        position: QueuePosition,
         /// Its new urgency; `None` leaves it.
         priority: Option<Priority>,
     },
     /// It goes on: so many seconds from now.
     Extend(Seconds),
     /// It will never succeed.
-    Dead {
+    Reject {
         /// Why, in the worker's words.
         error: String,
     },
@@ -265,7 +269,7 @@ pub enum End {
 /// Does something to many messages, or plain jobs. Looks at each again: one that is held, or is not as
 /// it was when it was chosen, is left alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Act {
+pub struct BulkCommand {
     /// Of which tube. Messages that died from there are reached, too.
     pub tube: TubeName,
     /// Which.
@@ -273,18 +277,18 @@ pub struct Act {
     /// In which phase they must be; `None` if it does not matter.
     pub phase: Option<Phase>,
     /// When they were chosen.
-    pub before: Before,
+    pub cutoff: Cutoff,
     /// What to do.
-    pub action: Action,
+    pub action: BulkOperation,
 }
 
 /// What is done to each.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum BulkOperation {
     /// It is gone; also a held one if `held`.
     Delete {
         /// Whether somebody's work may be cut off.
-        held: bool,
+        include_in_flight: bool,
     },
     /// It is ready, as if it had never failed.
     Retry,
@@ -296,11 +300,11 @@ pub enum Action {
 
 /// The moment of a choice: what was sent, buried or moved later was not meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Before {
+pub struct Cutoff {
     /// Ids from this one on were not there.
-    pub job: u64,
+    pub next_job: u64,
     /// Burials and arrivals from this number on had not happened.
-    pub sequence: u64,
+    pub next_sequence: u64,
 }
 
 /// Where a message is in its life, as people choose by it.
@@ -328,5 +332,5 @@ pub struct ReplaceDocument {
     /// Its new content; `None` removes it.
     pub value: Option<Bytes>,
     /// A message that is sent in the same step. If it is refused nothing changes.
-    pub send: Option<Send>,
+    pub send: Option<SendCommand>,
 }

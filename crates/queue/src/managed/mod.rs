@@ -1,29 +1,30 @@
 //! What is known of a managed queue, a tube with a [`Policy`]: what may be asked of it, what is
 //! answered, and what lies in its rows. What happens stands in `machine/managed`.
 
-mod answer;
-mod archive;
 mod command;
+mod history;
 mod policy;
+mod reply;
 mod row;
 mod view;
 
-pub use answer::{Pulled, Refusal, Sent, Settled, Told};
-pub use archive::{
-    ArchiveView, Attempt, AttemptOutcome, Exit, ExitReason, FiledRecord, Record, Segment,
-    SegmentRow,
-};
 pub use command::{
-    Act, Action, Before, Dedup, DedupMode, DropQueue, End, Imported, ImportedDeath, Message, Order,
-    Phase, Pull, Purge, ReplaceDocument, Request, Send, SetQueue, Settle, Settling,
-    WebhookResponse,
+    BulkCommand, BulkOperation, Cutoff, Dedup, DedupMode, Disposition, DropQueue, IdempotencyKey,
+    ImportedDeadLetter, ImportedState, Message, Phase, PullCommand, Purge, QueuePosition,
+    ReplaceDocument, SendCommand, SetQueue, SettleCommand, Settlement, WebhookResponse,
 };
-pub use policy::{Exhausted, PerKey, Policy, Rate};
+pub use history::{
+    Attempt, AttemptOutcome, ExitReason, HistoryRecord, HistorySegment, HistorySegmentRow,
+    HistoryView, MessageExit, SegmentRecord,
+};
+pub use policy::{ExhaustedAction, PerKeyPolicy, Policy, Rate};
+pub use reply::{ManagedReply, PulledMessage, QueueError, SendOutcome, SettleOutcome};
 pub use row::{
-    Arrival, Attributes, AttributesRow, Bucket, Counters, CountersRow, Death, Document, DocumentId,
-    DocumentKind, DocumentRow, History, HistoryRow, LaneId, LaneRow, Memo, MemoRow, PullTerms,
-    Queue, QueueRow, Reason, Remembered, Span, Step, Totals,
+    Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo, DeadLetterReason,
+    DedupItem, DedupRecord, DedupRow, Document, DocumentId, DocumentKind, DocumentRow,
+    MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow, Resolution, TimeBucket,
+    TimeSeries, TimeSeriesRow, TokenBucket, Totals,
 };
 pub use view::{
-    Activity, DeadLetterCounts, KeyView, ManagedView, MessageView, Obstacle, QueueView,
+    DeadLetterCounts, DeliveryBlocker, KeyView, ManagedView, MessageView, QueueActivity, QueueView,
 };

@@ -14,7 +14,7 @@ pub struct Policy {
     pub dead_letter_queue: Option<TubeName>,
     /// What becomes of them without such a queue. `None` in a command: what the queue has, else what
     /// fits the tube ([`Exhausted`]). Never `None` in a row.
-    pub exhausted: Option<Exhausted>,
+    pub exhausted: Option<ExhaustedAction>,
     /// Time to run of a message that does not bring its own.
     pub processing_timeout: Seconds,
     /// How old a message may become without being delivered.
@@ -30,7 +30,7 @@ pub struct Policy {
     /// How quickly messages may start.
     pub rate: Option<Rate>,
     /// What holds for the messages of each key.
-    pub per_key: PerKey,
+    pub per_key: PerKeyPolicy,
     /// Whether nothing can be sent.
     pub closed: bool,
     /// How long finished messages and attempts are kept (level 3).
@@ -41,7 +41,7 @@ pub struct Policy {
 
 /// What becomes of a message that failed too often and has no dead-letter queue to go to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exhausted {
+pub enum ExhaustedAction {
     /// It is laid aside. Chosen for a tube that took jobs before it had a policy: it must not begin to
     /// lose them.
     Bury,
@@ -53,7 +53,7 @@ pub enum Exhausted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
     /// How many.
-    pub starts: u32,
+    pub deliveries: u32,
     /// In how many seconds.
     pub per: Seconds,
     /// How many may start at once after a rest.
@@ -62,7 +62,7 @@ pub struct Rate {
 
 /// What holds for the messages of each key (a *message group* as in SQS FIFO).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PerKey {
+pub struct PerKeyPolicy {
     /// Most of them in flight.
     pub concurrency: Option<u32>,
     /// One at a time, and the next one only when the one before is done or dead.
@@ -71,9 +71,9 @@ pub struct PerKey {
     pub fair: bool,
 }
 
-impl PerKey {
+impl PerKeyPolicy {
     /// How many of one key may be in flight.
-    pub fn most(&self) -> u32 {
+    pub fn in_flight_max(&self) -> u32 {
         match self.ordered {
             true => 1,
             false => self.concurrency.unwrap_or(u32::MAX),
@@ -83,10 +83,10 @@ impl PerKey {
 
 impl Policy {
     /// Whether a message is discarded when it has failed too often.
-    pub fn drops_failures(&self) -> bool {
+    pub fn drops_exhausted(&self) -> bool {
         self.max_retries.is_some()
             && self.dead_letter_queue.is_none()
-            && self.exhausted == Some(Exhausted::Drop)
+            && self.exhausted == Some(ExhaustedAction::Drop)
     }
 
     /// The feature level that these settings require.
@@ -114,7 +114,7 @@ impl Default for Policy {
             operations_per_day: None,
             concurrency: None,
             rate: None,
-            per_key: PerKey::default(),
+            per_key: PerKeyPolicy::default(),
             closed: false,
             history: None,
             history_bytes: None,

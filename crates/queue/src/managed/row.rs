@@ -15,12 +15,12 @@ pub struct QueueRow {
     /// Its tube.
     pub tube: TubeId,
     /// The rest.
-    pub queue: Queue,
+    pub config: QueueConfig,
 }
 
 /// What makes a tube a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Queue {
+pub struct QueueConfig {
     /// Another one after each change.
     pub version: u64,
     /// What is drawn in this queue is drawn with it.
@@ -28,15 +28,15 @@ pub struct Queue {
     /// Its settings.
     pub policy: Policy,
     /// What the doors note about it.
-    pub notes: Bytes,
+    pub annotations: Bytes,
     /// Its messages are being deleted; the queue goes with the last one.
     pub deleting: bool,
 }
 
-impl Queue {
+impl QueueConfig {
     /// Whether its notes say more than SQS settings, which come after the consumer. `apply` does not depend on it.
     pub fn may_have_consumer(&self) -> bool {
-        !self.notes.is_empty() && !self.notes.starts_with(br#"{"sqs":"#)
+        !self.annotations.is_empty() && !self.annotations.starts_with(br#"{"sqs":"#)
     }
 }
 
@@ -57,22 +57,22 @@ pub struct Counters {
     /// The last order number that was given out.
     pub last_order: u64,
     /// How quickly messages started lately.
-    pub bucket: Bucket,
+    pub token_bucket: TokenBucket,
     /// When messages are next looked at for their age; 0 if there is none that could be too old.
-    pub retain_at: Timestamp,
+    pub retention_check_at: Timestamp,
     /// The order number of the turn that messages without a key share in a fair queue.
-    pub unkeyed_turn: u64,
+    pub unkeyed_order: u64,
     /// Message history is complete after this time. 0 if the queue has never kept any.
-    pub history_since: Timestamp,
+    pub history_complete_since: Timestamp,
     /// As [`MetaRow::fault_sequence`](crate::MetaRow::fault_sequence), for faults of this queue alone. 0 below level 4.
     pub fault_sequence: u64,
 }
 
 /// A bucket of tokens, of which each start takes one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Bucket {
+pub struct TokenBucket {
     /// When it will be full again, in microseconds of cluster time.
-    pub full_at: u64,
+    pub full_at_us: u64,
     /// It is empty until then; 0 if it is not. Stored, for whether it is may not depend on who asks
     /// when.
     pub empty_until: Timestamp,
@@ -133,7 +133,7 @@ impl Totals {
     }
 
     /// The same from those figures.
-    pub fn of_values(values: [u64; 12]) -> Self {
+    pub fn from_values(values: [u64; 12]) -> Self {
         let [
             sent,
             moved_in,
@@ -168,10 +168,10 @@ impl Totals {
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
         let mut values = self.values();
-        for (value, more) in values.iter_mut().zip(other.values()) {
-            *value = value.saturating_add(more);
+        for (value, addend) in values.iter_mut().zip(other.values()) {
+            *value = value.saturating_add(addend);
         }
-        Self::of_values(values)
+        Self::from_values(values)
     }
 
     /// What was added since `earlier`.
@@ -180,24 +180,24 @@ impl Totals {
         for (value, before) in values.iter_mut().zip(earlier.values()) {
             *value = value.saturating_sub(before);
         }
-        Self::of_values(values)
+        Self::from_values(values)
     }
 }
 
 /// What a queue remembers of its past in steps of one length.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HistoryRow {
+pub struct TimeSeriesRow {
     /// Its tube.
     pub tube: TubeId,
     /// How long a step is.
-    pub span: Span,
+    pub resolution: Resolution,
     /// The rest.
-    pub history: History,
+    pub series: TimeSeries,
 }
 
 /// How long a step of the past is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Span {
+pub enum Resolution {
     /// Sixty of them are remembered.
     Minute,
     /// A week.
@@ -206,7 +206,7 @@ pub enum Span {
     Day,
 }
 
-impl Span {
+impl Resolution {
     /// All of them.
     pub const ALL: [Self; 3] = [Self::Minute, Self::Hour, Self::Day];
 
@@ -220,12 +220,12 @@ impl Span {
     }
 
     /// The number of the step in which this moment lies.
-    pub fn step_at(self, moment: Timestamp) -> u64 {
-        moment.0.checked_div(self.ms()).unwrap_or_default()
+    pub fn bucket_at(self, time: Timestamp) -> u64 {
+        time.0.checked_div(self.ms()).unwrap_or_default()
     }
 
     /// How many steps are remembered.
-    pub const fn steps(self) -> u64 {
+    pub const fn buckets_kept(self) -> u64 {
         match self {
             Self::Minute => 60,
             Self::Hour => 168,
@@ -236,18 +236,18 @@ impl Span {
 
 /// The past in steps of one length. Changes only when something happens in a new step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct History {
+pub struct TimeSeries {
     /// The step in which something happened last; its number since the beginning of cluster time.
-    pub now: u64,
+    pub current_bucket: u64,
     /// The totals when it began.
-    pub before: Totals,
+    pub totals_at_start: Totals,
     /// Earlier steps in which something happened, ascending.
-    pub past: Vec<Step>,
+    pub closed: Vec<TimeBucket>,
 }
 
 /// One step of the past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct TimeBucket {
     /// Its number since the beginning of cluster time.
     pub number: u64,
     /// What happened in it.
@@ -271,7 +271,7 @@ pub struct Attributes {
     /// What a worker said of the last failure.
     pub error: String,
     /// The lane that it stands in.
-    pub lane: Option<LaneId>,
+    pub message_group: Option<MessageGroupId>,
     /// For people and filters.
     pub labels: Vec<(String, String)>,
     /// The memo that keeps a second one of the same away, and how long.
@@ -279,7 +279,7 @@ pub struct Attributes {
     /// When it came, if that was not when it was sent.
     pub arrival: Option<Arrival>,
     /// That it died, and where.
-    pub death: Option<Death>,
+    pub dead_letter: Option<DeadLetterInfo>,
     /// When the first delivery that failed began; 0 if none has (level 3).
     pub first_delivered: Timestamp,
 }
@@ -295,13 +295,13 @@ pub struct Arrival {
 
 /// The death of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Death {
+pub struct DeadLetterInfo {
     /// In which queue.
     pub queue: TubeName,
     /// The same: one that was made again is another. 0 after an import, when only the name is known.
     pub tube: TubeId,
     /// Why.
-    pub reason: Reason,
+    pub reason: DeadLetterReason,
     /// When.
     pub at: Timestamp,
     /// After how many failures.
@@ -312,22 +312,22 @@ pub struct Death {
 
 /// Why a message died.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Reason {
+pub enum DeadLetterReason {
     /// It failed too often.
-    Retries,
+    RetriesExhausted,
     /// A worker said that it will never succeed.
     Rejected,
 }
 
 /// Names a lane for as long as it has messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct LaneId(pub u64);
+pub struct MessageGroupId(pub u64);
 
 /// The messages of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LaneRow {
+pub struct MessageGroupRow {
     /// Its own name.
-    pub id: LaneId,
+    pub id: MessageGroupId,
     /// Its queue.
     pub tube: TubeId,
     /// Its key.
@@ -338,31 +338,31 @@ pub struct LaneRow {
 
 /// A remembered request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemoRow {
+pub struct DedupRow {
     /// Of the request and its queue.
     pub hash: [u64; 2],
     /// The rest.
-    pub memo: Memo,
+    pub record: DedupRecord,
 }
 
 /// What a request stood for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Memo {
+pub struct DedupRecord {
     /// Of the request's content.
     pub fingerprint: u64,
     /// When it is forgotten; the end of time if something else decides.
-    pub until: Timestamp,
+    pub expires_at: Timestamp,
     /// Its messages, each at its place in the request.
-    pub messages: Vec<Remembered>,
+    pub messages: Vec<DedupItem>,
     /// Who waits for messages under this name.
-    pub waits: Option<SessionId>,
+    pub waiter: Option<SessionId>,
 }
 
 /// One message of a remembered request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Remembered {
+pub struct DedupItem {
     /// Its place in the request.
-    pub place: u32,
+    pub index: u32,
     /// Which it is.
     pub job: JobId,
     /// Which delivery of it; 0 for one that was sent.
@@ -414,9 +414,9 @@ pub enum DocumentKind {
 
 /// How a pull waits: what a [`WaitRow`](crate::WaitRow) has beside the names of tubes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PullTerms {
+pub struct PullOptions {
     /// At most so many messages.
-    pub max: u32,
+    pub messages_max: u32,
     /// Bodies of so many bytes together.
     pub bytes_max: u64,
     /// How long each may be kept.
@@ -424,9 +424,9 @@ pub struct PullTerms {
     /// Whether they are leased.
     pub lease: bool,
     /// See [`Pull::runs`](super::Pull::runs).
-    pub runs: bool,
+    pub consecutive: bool,
     /// The memo of the request.
-    pub memo: Option<[u64; 2]>,
+    pub dedup_key: Option<[u64; 2]>,
     /// Of the request's content; 0 without a memo.
     pub fingerprint: u64,
     /// Who waits (level 3).

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 
-use super::{Death, Phase, Policy, Rate, Refusal, Totals};
+use super::{DeadLetterInfo, Phase, Policy, QueueError, Rate, Totals};
 use crate::WorkerInfo;
 
 /// What can be said of a queue, or of a plain tube, at one moment.
@@ -33,13 +33,13 @@ pub struct QueueView {
 
 /// The facts that explain whether a queue or plain tube is delivering.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Activity {
+pub struct QueueActivity {
     /// Its settings and counts.
     pub queue: QueueView,
     /// The limit that holds back all of its ready messages.
-    pub obstacle: Option<Obstacle>,
+    pub blocker: Option<DeliveryBlocker>,
     /// Why a managed queue would refuse even the smallest message.
-    pub refusal: Option<Refusal>,
+    pub send_error: Option<QueueError>,
     /// When a delivery last started, as far as this process has seen; otherwise 0.
     pub last_reserved: Timestamp,
     /// See [`DeadLetterCounts::ready`].
@@ -48,7 +48,7 @@ pub struct Activity {
 
 /// A limit that prevents deliveries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum DeliveryBlocker {
     /// This many messages may be in flight.
     Concurrency(u32),
     /// The rate limit is used up.
@@ -58,7 +58,7 @@ pub enum Obstacle {
         /// One of these keys.
         key: String,
         /// The message that it waits for, unless too many delayed ones precede that.
-        behind: Option<Box<MessageView>>,
+        blocked_by: Option<Box<MessageView>>,
     },
 }
 
@@ -79,13 +79,13 @@ pub struct ManagedView {
     /// Its settings.
     pub policy: Policy,
     /// What the doors note about it.
-    pub notes: Bytes,
+    pub annotations: Bytes,
     /// Since it was made.
     pub totals: Totals,
     /// Operations today.
     pub operations_today: u64,
     /// How many queues have it as their dead-letter queue.
-    pub feeders: u32,
+    pub dead_letter_sources: u32,
     /// Whether it is being deleted.
     pub deleting: bool,
 }
@@ -108,7 +108,7 @@ pub struct MessageView {
     /// The worker that has it, if that is known.
     pub worker: Option<Arc<WorkerInfo>>,
     /// Since when he has it, if that is known.
-    pub since: Option<Timestamp>,
+    pub reserved_at: Option<Timestamp>,
     /// Its urgency.
     pub priority: Priority,
     /// How long it may be kept.
@@ -124,7 +124,7 @@ pub struct MessageView {
     /// Its labels.
     pub labels: Vec<(String, String)>,
     /// That it died, and where.
-    pub death: Option<Death>,
+    pub dead_letter: Option<DeadLetterInfo>,
     /// Length of its stored body, including the trailer.
     pub body_bytes: u32,
     /// See [`Message::trailer_bytes`](super::Message::trailer_bytes).
@@ -136,7 +136,11 @@ pub struct MessageView {
 impl MessageView {
     /// Whether it is in this queue, or is one of its dead letters.
     pub fn belongs_to(&self, queue: &TubeName) -> bool {
-        self.queue == *queue || self.death.as_ref().is_some_and(|it| it.queue == *queue)
+        self.queue == *queue
+            || self
+                .dead_letter
+                .as_ref()
+                .is_some_and(|info| info.queue == *queue)
     }
 }
 

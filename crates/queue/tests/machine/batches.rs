@@ -1,285 +1,310 @@
 //! Exactly once: sequence numbers, and what is skipped behind a parked reserve.
 
 use trellis_queue::{
-    Answer, Batch, Command, Content, Event, Fate, Item, LeaderCommand, Unseen, Verdict,
+    Batch, BatchItem, BatchStatus, Command, CommandReply, CommandStatus, EntryContent, Event,
+    LeaderCommand, UndeliveredJobs,
 };
 use trellis_types::{ConnectionId, JobId};
 
-use crate::story::{Story, origin, put, reserve};
+use crate::fixture::{Fixture, incarnation, put, reserve};
 
-fn letter() -> Command {
+fn put_mail() -> Command {
     put("mail", 0, 0, 60, "letter")
 }
 
 #[test]
-fn a_batch_that_was_carried_out_is_not_carried_out_again() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let done = Fate::Applied(vec![Verdict::Answer(Answer::Inserted(JobId(1)))]);
-    assert_eq!(story.send(ann.origin, 1, vec![(ann, letter())]), done);
+fn a_duplicate_batch_is_not_applied_again() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let applied =
+        BatchStatus::Applied(vec![CommandStatus::Reply(CommandReply::Inserted(JobId(1)))]);
+    assert_eq!(
+        fixture.apply_batch_with_seq(alice.incarnation, 1, vec![(alice, put_mail())]),
+        applied
+    );
     for _ in 0..2 {
         assert_eq!(
-            story.send(ann.origin, 1, vec![(ann, letter())]),
-            Fate::Duplicate
+            fixture.apply_batch_with_seq(alice.incarnation, 1, vec![(alice, put_mail())]),
+            BatchStatus::Duplicate
         );
     }
     assert_eq!(
-        story.send(ann.origin, 0, vec![(ann, letter())]),
-        Fate::Duplicate
+        fixture.apply_batch_with_seq(alice.incarnation, 0, vec![(alice, put_mail())]),
+        BatchStatus::Duplicate
     );
-    assert_eq!(story.server().total_jobs, 1);
+    assert_eq!(fixture.server().total_jobs, 1);
 }
 
 #[test]
-fn a_batch_that_would_leave_a_hole_is_refused_whole() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let hole = Fate::Hole { last: 0 };
-    assert_eq!(story.send(ann.origin, 2, vec![(ann, letter())]), hole);
+fn a_batch_that_would_leave_a_gap_is_rejected() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let gap = BatchStatus::Gap { last_seq: 0 };
     assert_eq!(
-        story.send(ann.origin, u64::MAX, vec![(ann, letter())]),
-        hole
+        fixture.apply_batch_with_seq(alice.incarnation, 2, vec![(alice, put_mail())]),
+        gap
     );
-    assert_eq!(story.server().total_jobs, 0);
+    assert_eq!(
+        fixture.apply_batch_with_seq(alice.incarnation, u64::MAX, vec![(alice, put_mail())]),
+        gap
+    );
+    assert_eq!(fixture.server().total_jobs, 0);
     assert!(matches!(
-        story.send(ann.origin, 1, vec![(ann, letter())]),
-        Fate::Applied(_)
+        fixture.apply_batch_with_seq(alice.incarnation, 1, vec![(alice, put_mail())]),
+        BatchStatus::Applied(_)
     ));
     assert!(matches!(
-        story.send(ann.origin, 2, vec![(ann, letter())]),
-        Fate::Applied(_)
+        fixture.apply_batch_with_seq(alice.incarnation, 2, vec![(alice, put_mail())]),
+        BatchStatus::Applied(_)
     ));
 }
 
 #[test]
-fn a_batch_of_an_origin_that_is_not_open_is_refused_whole() {
-    let mut story = Story::begins();
-    let stranger = story.person_at(origin(7, 1));
-    let future = story.person_at(origin(1, 2));
-    for who in [stranger, future] {
+fn a_batch_of_an_incarnation_that_is_not_open_is_rejected() {
+    let mut fixture = Fixture::new();
+    let unknown_node = fixture.new_session_on(incarnation(7, 1));
+    let future_epoch = fixture.new_session_on(incarnation(1, 2));
+    for session in [unknown_node, future_epoch] {
         assert_eq!(
-            story.send(who.origin, 1, vec![(who, letter())]),
-            Fate::NotOpen
+            fixture.apply_batch_with_seq(session.incarnation, 1, vec![(session, put_mail())]),
+            BatchStatus::NotOpen
         );
     }
-    let late = story.person();
-    story.leader(LeaderCommand::ExpireOrigin(late.origin));
+    let expired = fixture.new_session();
+    fixture.apply_leader_command(LeaderCommand::ExpireIncarnation(expired.incarnation));
     assert_eq!(
-        story.send(late.origin, 1, vec![(late, letter())]),
-        Fate::NotOpen
+        fixture.apply_batch_with_seq(expired.incarnation, 1, vec![(expired, put_mail())]),
+        BatchStatus::NotOpen
     );
-    assert_eq!(story.server().total_jobs, 0);
+    assert_eq!(fixture.server().total_jobs, 0);
 }
 
 /// An empty batch counts as well: its number is used up.
 #[test]
 fn the_sequence_counts_batches_not_commands() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    assert_eq!(story.send(ann.origin, 1, vec![]), Fate::Applied(vec![]));
-    assert_eq!(story.last_seq(ann.origin), 1);
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    assert_eq!(
+        fixture.apply_batch_with_seq(alice.incarnation, 1, vec![]),
+        BatchStatus::Applied(vec![])
+    );
+    assert_eq!(fixture.last_seq(alice.incarnation), 1);
 }
 
 /// Each batch's event stands before what that batch caused, and after what came before.
 #[test]
-fn events_tell_what_happened_in_the_order_in_which_it_did() {
-    let mut story = Story::begins();
-    let (ann, bob) = (story.person(), story.person_at(origin(2, 1)));
-    let cid = story.person();
-    story.waits_for(bob, &["fax"], 1);
-    story.waits(cid, &["mail"]);
-    let item = |command| Item {
-        connection: ann.connection,
+fn events_are_in_causal_order() {
+    let mut fixture = Fixture::new();
+    let (alice, bob) = (
+        fixture.new_session(),
+        fixture.new_session_on(incarnation(2, 1)),
+    );
+    let carol = fixture.new_session();
+    fixture.reserve_blocking_for(bob, &["fax"], 1);
+    fixture.reserve_blocking(carol, &["mail"]);
+    let item = |command| BatchItem {
+        connection: alice.connection,
         command,
     };
-    story.at(1).apply(Content::Batches(vec![
+    fixture.at(1).apply(EntryContent::Batches(vec![
         Batch {
-            origin: ann.origin,
+            incarnation: alice.incarnation,
             seq: 2,
-            items: vec![item(letter())],
+            items: vec![item(put_mail())],
         },
         Batch {
-            origin: bob.origin,
+            incarnation: bob.incarnation,
             seq: 1,
             items: vec![],
         },
     ]));
-    let told: Vec<String> = story
-        .last
+    let events: Vec<String> = fixture
+        .last_outcome
         .events
         .iter()
         .map(|event| match event {
-            Event::Batch { origin, seq, .. } => format!("batch {} of {}", seq, origin.node.0),
-            Event::Deferred {
-                answer: Answer::TimedOut,
+            Event::Batch {
+                incarnation, seq, ..
+            } => format!("batch {} of {}", seq, incarnation.node.0),
+            Event::DeferredReply {
+                reply: CommandReply::TimedOut,
                 ..
             } => "time is up".to_owned(),
-            Event::Deferred { .. } => "a job".to_owned(),
+            Event::DeferredReply { .. } => "a job".to_owned(),
             other => format!("{other:?}"),
         })
         .collect();
     assert_eq!(
-        told,
+        events,
         ["time is up", "batch 2 of 1", "a job", "batch 1 of 2"]
     );
 }
 
 #[test]
-fn what_stands_behind_a_parked_reserve_is_skipped() {
-    let mut story = Story::begins();
-    let (ann, bob) = (story.person(), story.person());
-    let verdicts = story.batch(vec![
-        (ann, letter()),
-        (ann, reserve(&["fax"])),
-        (ann, letter()),
+fn commands_after_a_blocked_reserve_are_skipped() {
+    let mut fixture = Fixture::new();
+    let (alice, bob) = (fixture.new_session(), fixture.new_session());
+    let statuses = fixture.apply_batch(vec![
+        (alice, put_mail()),
+        (alice, reserve(&["fax"])),
+        (alice, put_mail()),
         (bob, put("else", 0, 0, 60, "")),
-        (ann, reserve(&["mail"])),
+        (alice, reserve(&["mail"])),
     ]);
     assert_eq!(
-        verdicts,
+        statuses,
         [
-            Verdict::Answer(Answer::Inserted(JobId(1))),
-            Verdict::Parked,
-            Verdict::Skipped,
-            Verdict::Answer(Answer::Inserted(JobId(2))),
-            Verdict::Skipped,
+            CommandStatus::Reply(CommandReply::Inserted(JobId(1))),
+            CommandStatus::Blocked,
+            CommandStatus::Skipped,
+            CommandStatus::Reply(CommandReply::Inserted(JobId(2))),
+            CommandStatus::Skipped,
         ],
-        "only what its own session said"
+        "only the commands of the blocked session are skipped"
     );
 }
 
 /// Otherwise the third would overtake the second.
 #[test]
-fn once_skipped_all_later_ones_of_the_session_are_even_if_the_wait_ends_meanwhile() {
-    let mut story = Story::begins();
-    let (ann, bob) = (story.person(), story.person());
-    let verdicts = story.batch(vec![
-        (ann, reserve(&["mail"])),
-        (ann, Command::Delete { job: JobId(1) }),
-        (bob, letter()),
-        (ann, Command::Touch { job: JobId(1) }),
+fn skipping_continues_after_the_reserve_completes() {
+    let mut fixture = Fixture::new();
+    let (alice, bob) = (fixture.new_session(), fixture.new_session());
+    let statuses = fixture.apply_batch(vec![
+        (alice, reserve(&["mail"])),
+        (alice, Command::Delete { job: JobId(1) }),
+        (bob, put_mail()),
+        (alice, Command::Touch { job: JobId(1) }),
     ]);
     assert_eq!(
-        verdicts,
+        statuses,
         [
-            Verdict::Parked,
-            Verdict::Skipped,
-            Verdict::Answer(Answer::Inserted(JobId(1))),
-            Verdict::Skipped,
+            CommandStatus::Blocked,
+            CommandStatus::Skipped,
+            CommandStatus::Reply(CommandReply::Inserted(JobId(1))),
+            CommandStatus::Skipped,
         ]
     );
-    assert_eq!(story.gets(ann), Some(JobId(1)));
+    assert_eq!(fixture.take_received_job(alice), Some(JobId(1)));
     assert_eq!(
-        story.says(ann, Command::Touch { job: JobId(1) }),
-        Verdict::Answer(Answer::Touched)
+        fixture.submit(alice, Command::Touch { job: JobId(1) }),
+        CommandStatus::Reply(CommandReply::Touched)
     );
 }
 
 /// If nothing was skipped before the wait ended, nothing need be.
 #[test]
-fn a_wait_that_ended_before_the_next_command_skips_nothing() {
-    let mut story = Story::begins();
-    let (ann, bob) = (story.person(), story.person());
-    let verdicts = story.batch(vec![
-        (ann, reserve(&["mail"])),
-        (bob, letter()),
-        (ann, Command::Touch { job: JobId(1) }),
+fn a_reserve_that_completes_before_the_next_command_skips_nothing() {
+    let mut fixture = Fixture::new();
+    let (alice, bob) = (fixture.new_session(), fixture.new_session());
+    let statuses = fixture.apply_batch(vec![
+        (alice, reserve(&["mail"])),
+        (bob, put_mail()),
+        (alice, Command::Touch { job: JobId(1) }),
     ]);
-    assert_eq!(verdicts[2], Verdict::Answer(Answer::Touched));
+    assert_eq!(statuses[2], CommandStatus::Reply(CommandReply::Touched));
 }
 
 /// A node holds such commands back; if one comes all the same it is not carried out.
 #[test]
-fn a_command_in_a_later_batch_of_a_session_that_waits_is_skipped_too() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    story.waits(ann, &["mail"]);
-    assert_eq!(story.says(ann, letter()), Verdict::Skipped);
-    assert_eq!(story.says(ann, Command::Undecodable), Verdict::Skipped);
-    assert_eq!(story.server().total_jobs, 0);
+fn a_blocked_session_is_also_skipped_in_later_batches() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    fixture.reserve_blocking(alice, &["mail"]);
+    assert_eq!(fixture.submit(alice, put_mail()), CommandStatus::Skipped);
+    assert_eq!(
+        fixture.submit(alice, Command::Undecodable),
+        CommandStatus::Skipped
+    );
+    assert_eq!(fixture.server().total_jobs, 0);
 }
 
 #[test]
-fn end_wait_and_close_session_are_never_skipped() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let verdicts = story.batch(vec![
-        (ann, reserve(&["mail"])),
-        (ann, letter()),
-        (ann, Command::EndWait),
-        (ann, letter()),
+fn cancel_reserve_and_close_session_are_never_skipped() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let statuses = fixture.apply_batch(vec![
+        (alice, reserve(&["mail"])),
+        (alice, put_mail()),
+        (alice, Command::CancelReserve),
+        (alice, put_mail()),
         (
-            ann,
+            alice,
             Command::CloseSession {
-                unseen: Unseen::default(),
+                undelivered: UndeliveredJobs::default(),
                 lost: false,
                 keep_ms: 0,
             },
         ),
     ]);
-    use Verdict::{Parked, Silent, Skipped};
-    assert_eq!(verdicts, [Parked, Skipped, Silent, Skipped, Silent]);
-    assert_eq!(story.hears(ann), [Answer::TimedOut]);
+    use CommandStatus::{Blocked, NoReply, Skipped};
+    assert_eq!(statuses, [Blocked, Skipped, NoReply, Skipped, NoReply]);
+    assert_eq!(fixture.take_replies(alice), [CommandReply::TimedOut]);
 }
 
 /// A job given to a session that has closed would be lost until its origin ends.
 #[test]
-fn nothing_of_a_session_is_carried_out_behind_its_close() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    story.put(ann, "mail");
-    let verdicts = story.batch(vec![
+fn commands_after_close_session_are_skipped() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    fixture.put(alice, "mail");
+    let statuses = fixture.apply_batch(vec![
         (
-            ann,
+            alice,
             Command::CloseSession {
-                unseen: Unseen::default(),
+                undelivered: UndeliveredJobs::default(),
                 lost: false,
                 keep_ms: 0,
             },
         ),
-        (ann, reserve(&["mail"])),
-        (ann, letter()),
+        (alice, reserve(&["mail"])),
+        (alice, put_mail()),
     ]);
     assert_eq!(
-        verdicts,
-        [Verdict::Silent, Verdict::Skipped, Verdict::Skipped]
+        statuses,
+        [
+            CommandStatus::NoReply,
+            CommandStatus::Skipped,
+            CommandStatus::Skipped
+        ]
     );
-    assert_eq!(story.state(JobId(1)), "ready");
+    assert_eq!(fixture.state(JobId(1)), "ready");
 }
 
 /// A refusal that every node decides equally, never a crash; the commands around it take effect.
 #[test]
-fn an_undecodable_command_is_a_refusal() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let verdicts = story.batch(vec![
-        (ann, letter()),
-        (ann, Command::Undecodable),
-        (ann, letter()),
+fn an_undecodable_command_is_rejected_alone() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let statuses = fixture.apply_batch(vec![
+        (alice, put_mail()),
+        (alice, Command::Undecodable),
+        (alice, put_mail()),
     ]);
     assert_eq!(
-        verdicts,
+        statuses,
         [
-            Answer::Inserted(JobId(1)),
-            Answer::Undecodable,
-            Answer::Inserted(JobId(2)),
+            CommandReply::Inserted(JobId(1)),
+            CommandReply::Undecodable,
+            CommandReply::Inserted(JobId(2)),
         ]
-        .map(Verdict::Answer)
+        .map(CommandStatus::Reply)
     );
 }
 
 /// The two halves of one connection number on two nodes are two sessions.
 #[test]
-fn sessions_of_two_origins_do_not_meet() {
-    let mut story = Story::begins();
-    let near = story.person();
-    let far = trellis_types::SessionId {
-        origin: origin(2, 1),
-        connection: near.connection,
+fn sessions_of_different_incarnations_are_distinct() {
+    let mut fixture = Fixture::new();
+    let on_node_1 = fixture.new_session();
+    let on_node_2 = trellis_types::SessionId {
+        incarnation: incarnation(2, 1),
+        connection: on_node_1.connection,
     };
-    let job = story.put(near, "mail");
-    story.takes(near, &["mail"]);
-    assert_eq!(story.delete(far, job), Answer::NotFound);
-    assert!(story.machine.holds_any(near) && !story.machine.holds_any(far));
-    assert_eq!(near.connection, ConnectionId(1));
+    let job = fixture.put(on_node_1, "mail");
+    fixture.try_reserve(on_node_1, &["mail"]);
+    assert_eq!(fixture.delete(on_node_2, job), CommandReply::NotFound);
+    assert!(
+        fixture.machine.has_reservations(on_node_1) && !fixture.machine.has_reservations(on_node_2)
+    );
+    assert_eq!(on_node_1.connection, ConnectionId(1));
 }

@@ -1,25 +1,25 @@
 //! The machine, looked at from outside: stories for every rule, a naive twin under random entries,
 //! and a paper cluster. Numbers in names are those of edges (protocol 9).
 
-mod absurd;
 mod batches;
-mod classics;
+mod deadline_soon;
+mod differential;
+mod extreme_values;
+mod fixture;
 mod groups;
-mod image;
-mod life;
+mod incarnations;
+mod job_lifecycle;
 mod limits;
-mod naive;
-mod origins;
+mod load;
 mod orphans;
-mod paper_cluster;
 mod pausing;
 mod queues;
 mod random;
+mod reference_model;
+mod replay;
+mod seeded_bugs;
 mod settling;
-mod story;
 mod suspension;
 mod tubes;
-mod twin;
-mod unseen;
+mod undelivered;
 mod waiting;
-mod warnings;

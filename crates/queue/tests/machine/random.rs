@@ -4,39 +4,41 @@
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
 use trellis_queue::{
-    Batch, Command, Content, Entry, Item, LeaderCommand, Machine, Setting, Unseen,
+    Batch, BatchItem, Command, Entry, EntryContent, LeaderCommand, Machine, Setting,
+    UndeliveredJobs,
 };
 use trellis_types::{
-    ConnectionId, JobId, NodeId, OriginId, Priority, Run, Seconds, SessionId, Timestamp, TubeName,
+    ConnectionId, Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, Timestamp,
+    TubeName,
 };
 
-use crate::story::{name, origin};
+use crate::fixture::{incarnation, name};
 
 /// An entry whose sequence numbers and time are relative to what has been applied.
 #[derive(Clone, Debug)]
-pub(crate) struct Draft {
+pub(crate) struct EntryTemplate {
     step_ms: i64,
-    content: DraftContent,
+    content: ContentTemplate,
 }
 
 #[derive(Clone, Debug)]
-enum DraftContent {
-    Batches(Vec<DraftBatch>),
-    Leader(Vec<DraftLeader>),
+enum ContentTemplate {
+    Batches(Vec<BatchTemplate>),
+    Leader(Vec<LeaderCommandTemplate>),
 }
 
 #[derive(Clone, Debug)]
-struct DraftBatch {
+struct BatchTemplate {
     node: NodeId,
     /// Another run than the open one, or the open one.
-    stray_run: Option<Run>,
+    epoch_override: Option<Epoch>,
     /// Away from the next in sequence.
-    seq_step: i64,
-    items: Vec<Item>,
+    seq_offset: i64,
+    items: Vec<BatchItem>,
 }
 
 #[derive(Clone, Debug)]
-enum DraftLeader {
+enum LeaderCommandTemplate {
     Open(NodeId, u64),
     Suspend(NodeId, u64),
     Resume(NodeId, u64),
@@ -44,118 +46,130 @@ enum DraftLeader {
     /// Its reservations are orphaned for so many milliseconds.
     Orphan(NodeId, u64, u64),
     /// What it was given within so many milliseconds.
-    TakeBack(NodeId, u64, u64),
-    Word(LeaderCommand),
+    Revoke(NodeId, u64, u64),
+    Literal(LeaderCommand),
 }
 
 /// Follows a log far enough to turn drafts into entries.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Author {
-    at: Timestamp,
+pub(crate) struct EntryBuilder {
+    clock: Timestamp,
 }
 
-impl Author {
+impl EntryBuilder {
     /// The draft as an entry behind what `machine` has applied.
-    pub(crate) fn write(&mut self, draft: &Draft, machine: &Machine) -> Entry {
-        let step = draft.step_ms.unsigned_abs();
+    pub(crate) fn build(&mut self, template: &EntryTemplate, machine: &Machine) -> Entry {
+        let step = template.step_ms.unsigned_abs();
         // A new leader's clock may lag: its entries step back.
-        let at = if draft.step_ms < 0 {
-            self.at.before_ms(step)
+        let stamp = if template.step_ms < 0 {
+            self.clock.before_ms(step)
         } else {
-            self.at = self.at.max(machine.now()).after_ms(step);
-            self.at
+            self.clock = self.clock.max(machine.now()).after_ms(step);
+            self.clock
         };
-        let content = match &draft.content {
-            DraftContent::Batches(batches) => {
-                let mut seqs: Vec<(OriginId, u64)> = vec![];
-                let batches = batches.iter().map(|draft| {
-                    let known = machine.origin(draft.node);
-                    let open = known.map_or(Run(1), |known| known.highest_run);
-                    let run = draft.stray_run.unwrap_or(open);
-                    let origin = OriginId {
-                        node: draft.node,
-                        run,
+        let content = match &template.content {
+            ContentTemplate::Batches(batches) => {
+                let mut seqs: Vec<(IncarnationId, u64)> = vec![];
+                let batches = batches.iter().map(|template| {
+                    let view = machine.incarnation(template.node);
+                    let highest_epoch = view.map_or(Epoch(1), |view| view.highest_epoch);
+                    let epoch = template.epoch_override.unwrap_or(highest_epoch);
+                    let incarnation = IncarnationId {
+                        node: template.node,
+                        epoch,
                     };
                     let last = seqs
                         .iter()
                         .rev()
-                        .find(|(whose, _)| *whose == origin)
+                        .find(|(sender, _)| *sender == incarnation)
                         .map(|(_, seq)| *seq)
-                        .unwrap_or_else(|| known.map_or(0, |known| known.last_seq));
-                    let seq = last.saturating_add(1).saturating_add_signed(draft.seq_step);
-                    if draft.seq_step == 0 {
-                        seqs.push((origin, seq));
+                        .unwrap_or_else(|| view.map_or(0, |view| view.last_seq));
+                    let seq = last
+                        .saturating_add(1)
+                        .saturating_add_signed(template.seq_offset);
+                    if template.seq_offset == 0 {
+                        seqs.push((incarnation, seq));
                     }
                     Batch {
-                        origin,
+                        incarnation,
                         seq,
-                        items: draft.items.clone(),
+                        items: template.items.clone(),
                     }
                 });
-                Content::Batches(batches.collect())
+                EntryContent::Batches(batches.collect())
             }
-            DraftContent::Leader(words) => {
-                let run_of =
-                    |node: NodeId| machine.origin(node).map_or(0, |known| known.highest_run.0);
-                let at = |node: &NodeId, run: u64| OriginId {
+            ContentTemplate::Leader(commands) => {
+                let epoch_of = |node: NodeId| {
+                    machine
+                        .incarnation(node)
+                        .map_or(0, |view| view.highest_epoch.0)
+                };
+                let stamp = |node: &NodeId, epoch: u64| IncarnationId {
                     node: *node,
-                    run: Run(run),
+                    epoch: Epoch(epoch),
                 };
                 // `off` 0 names the newest run, 1 the one after it, more some older one.
-                let pick = |node: &NodeId, off: u64| match off {
-                    0 | 1 => at(node, run_of(*node) + off),
-                    more => at(node, run_of(*node).saturating_sub(more - 1)),
+                let pick = |node: &NodeId, offset: u64| match offset {
+                    0 | 1 => stamp(node, epoch_of(*node) + offset),
+                    older => stamp(node, epoch_of(*node).saturating_sub(older - 1)),
                 };
-                Content::Leader(
-                    words
+                EntryContent::Leader(
+                    commands
                         .iter()
-                        .map(|word| match word {
-                            DraftLeader::Open(node, off) => {
-                                LeaderCommand::OpenOrigin(pick(node, *off))
+                        .map(|command| match command {
+                            LeaderCommandTemplate::Open(node, offset) => {
+                                LeaderCommand::OpenIncarnation(pick(node, *offset))
                             }
-                            DraftLeader::Suspend(node, off) => {
-                                LeaderCommand::SuspendOrigin(pick(node, *off))
+                            LeaderCommandTemplate::Suspend(node, offset) => {
+                                LeaderCommand::SuspendIncarnation(pick(node, *offset))
                             }
-                            DraftLeader::Resume(node, off) => {
-                                LeaderCommand::ResumeOrigin(pick(node, *off))
+                            LeaderCommandTemplate::Resume(node, offset) => {
+                                LeaderCommand::ResumeIncarnation(pick(node, *offset))
                             }
-                            DraftLeader::Expire(node, off) => {
-                                LeaderCommand::ExpireOrigin(pick(node, *off))
+                            LeaderCommandTemplate::Expire(node, offset) => {
+                                LeaderCommand::ExpireIncarnation(pick(node, *offset))
                             }
-                            DraftLeader::Orphan(node, off, ms) => LeaderCommand::OrphanOrigin {
-                                origin: pick(node, *off),
-                                until: machine.now().after_ms(*ms),
-                            },
-                            DraftLeader::TakeBack(node, off, ms) => LeaderCommand::TakeBack {
-                                origin: pick(node, *off),
-                                after: machine.now().before_ms(*ms),
-                            },
-                            DraftLeader::Word(word) => word.clone(),
+                            LeaderCommandTemplate::Orphan(node, offset, ms) => {
+                                LeaderCommand::OrphanReservations {
+                                    incarnation: pick(node, *offset),
+                                    until: machine.now().after_ms(*ms),
+                                }
+                            }
+                            LeaderCommandTemplate::Revoke(node, offset, ms) => {
+                                LeaderCommand::RevokeReservations {
+                                    incarnation: pick(node, *offset),
+                                    after: machine.now().before_ms(*ms),
+                                }
+                            }
+                            LeaderCommandTemplate::Literal(command) => command.clone(),
                         })
                         .collect(),
                 )
             }
         };
-        Entry { at, content }
+        Entry {
+            timestamp: stamp,
+            content,
+        }
     }
 }
 
 /// Opens the three origins: what every log here begins with.
-pub(crate) fn opening() -> Entry {
-    let words = (1..=3)
-        .map(|node| LeaderCommand::OpenOrigin(origin(node, 1)))
+pub(crate) fn open_incarnations() -> Entry {
+    let commands = (1..=3)
+        .map(|node| LeaderCommand::OpenIncarnation(incarnation(node, 1)))
         .collect();
     Entry {
-        at: Timestamp(0),
-        content: Content::Leader(words),
+        timestamp: Timestamp(0),
+        content: EntryContent::Leader(commands),
     }
 }
 
-pub(crate) fn raise(level: u32) -> Entry {
-    let raise = LeaderCommand::Set(Setting::FeatureLevel(level));
+pub(crate) fn raise_level(level: u32) -> Entry {
+    let command = LeaderCommand::Set(Setting::FeatureLevel(level));
     Entry {
-        at: Timestamp(0),
-        content: Content::Leader(vec![raise]),
+        timestamp: Timestamp(0),
+        content: EntryContent::Leader(vec![command]),
     }
 }
 
@@ -164,10 +178,10 @@ pub(crate) fn tubes() -> Vec<TubeName> {
 }
 
 pub(crate) fn sessions(machine: &Machine) -> Vec<SessionId> {
-    let open = machine.origins().filter_map(|known| known.open);
-    open.flat_map(|origin| {
+    let open = machine.incarnations().filter_map(|view| view.open);
+    open.flat_map(|incarnation| {
         (0..=4).map(move |c| SessionId {
-            origin,
+            incarnation,
             connection: ConnectionId(c),
         })
     })
@@ -175,16 +189,16 @@ pub(crate) fn sessions(machine: &Machine) -> Vec<SessionId> {
 }
 
 /// A whole log.
-pub(crate) fn log(entries: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Draft>> {
-    vec(draft(), entries)
+pub(crate) fn log(entries: std::ops::Range<usize>) -> impl Strategy<Value = Vec<EntryTemplate>> {
+    vec(entry_template(), entries)
 }
 
-fn draft() -> impl Strategy<Value = Draft> {
+fn entry_template() -> impl Strategy<Value = EntryTemplate> {
     let content = prop_oneof![
-        12 => vec(batch(), 1..4).prop_map(DraftContent::Batches),
-        3 => vec(leader_word(), 1..3).prop_map(DraftContent::Leader),
+        12 => vec(batch(), 1..4).prop_map(ContentTemplate::Batches),
+        3 => vec(leader_command(), 1..3).prop_map(ContentTemplate::Leader),
     ];
-    (step_ms(), content).prop_map(|(step_ms, content)| Draft { step_ms, content })
+    (step_ms(), content).prop_map(|(step_ms, content)| EntryTemplate { step_ms, content })
 }
 
 /// Around the whole seconds, where the edges are.
@@ -218,31 +232,34 @@ fn keep_ms() -> impl Strategy<Value = u64> {
     select(vec![0, 0, 1_000, 2_500, u64::MAX])
 }
 
-fn batch() -> impl Strategy<Value = DraftBatch> {
-    let stray = prop_oneof![20 => Just(None), 1 => (0..3_u64).prop_map(|run| Some(Run(run)))];
+fn batch() -> impl Strategy<Value = BatchTemplate> {
+    let override_strategy =
+        prop_oneof![20 => Just(None), 1 => (0..3_u64).prop_map(|epoch| Some(Epoch(epoch)))];
     let seq = prop_oneof![20 => Just(0_i64), 1 => Just(-1_i64), 1 => Just(1_i64)];
-    (node(), stray, seq, vec(item(), 0..6)).prop_map(|(node, stray_run, seq_step, items)| {
-        DraftBatch {
+    (node(), override_strategy, seq, vec(item(), 0..6)).prop_map(
+        |(node, epoch_override, seq_offset, items)| BatchTemplate {
             node,
-            stray_run,
-            seq_step,
+            epoch_override,
+            seq_offset,
             items,
+        },
+    )
+}
+
+fn item() -> impl Strategy<Value = BatchItem> {
+    (1..=3_u64, command(), any::<bool>()).prop_map(|(connection, command, wrap_in_claim)| {
+        BatchItem {
+            connection: ConnectionId(connection),
+            command: match wrap_in_claim && command.claimed_job().is_some() {
+                true => Command::Claim(Box::new(command)),
+                false => command,
+            },
         }
     })
 }
 
-fn item() -> impl Strategy<Value = Item> {
-    (1..=3_u64, command(), any::<bool>()).prop_map(|(connection, command, claims)| Item {
-        connection: ConnectionId(connection),
-        command: match claims && command.claimed_job().is_some() {
-            true => Command::Claim(Box::new(command)),
-            false => command,
-        },
-    })
-}
-
 fn command() -> impl Strategy<Value = Command> {
-    let few = (0..4_u32).prop_map(Seconds);
+    let short_duration = (0..4_u32).prop_map(Seconds);
     let timeout = prop_oneof![
         2 => Just(None),
         2 => Just(Some(Seconds(0))),
@@ -250,7 +267,7 @@ fn command() -> impl Strategy<Value = Command> {
     ];
     let delay = || prop_oneof![3 => Just(Seconds(0)), 2 => (1..4_u32).prop_map(Seconds)];
     prop_oneof![
-        10 => (tube(), priority(), delay(), few.clone(), vec(any::<u8>(), 0..9)).prop_map(
+        10 => (tube(), priority(), delay(), short_duration.clone(), vec(any::<u8>(), 0..9)).prop_map(
             |(tube, priority, delay, ttr, body)| {
                 Command::Put { tube, priority, delay, ttr, body: Bytes::from(body) }
             }
@@ -265,18 +282,18 @@ fn command() -> impl Strategy<Value = Command> {
         3 => job().prop_map(|job| Command::Touch { job }),
         3 => (tube(), 0..4_u32).prop_map(|(tube, bound)| Command::Kick { tube, bound }),
         2 => (tube(), 0..4_u32, any::<bool>()).prop_map(|(tube, bound, delayed)| {
-            Command::KickPortion {
+            Command::KickChunk {
                 tube,
                 bound,
                 delayed,
             }
         }),
         2 => job().prop_map(|job| Command::KickJob { job }),
-        2 => (tube(), few).prop_map(|(tube, delay)| Command::PauseTube { tube, delay }),
-        2 => Just(Command::EndWait),
+        2 => (tube(), short_duration).prop_map(|(tube, delay)| Command::PauseTube { tube, delay }),
+        2 => Just(Command::CancelReserve),
         2 => (proptest::option::of(0..40_u64), vec(job(), 0..2), any::<bool>(), keep_ms())
-            .prop_map(|(from, jobs, lost, keep_ms)| Command::CloseSession {
-                unseen: Unseen { from, jobs },
+            .prop_map(|(from_sequence, jobs, lost, keep_ms)| Command::CloseSession {
+                undelivered: UndeliveredJobs { from_sequence, jobs },
                 lost,
                 keep_ms,
             }),
@@ -286,9 +303,9 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn leader_word() -> impl Strategy<Value = DraftLeader> {
-    let off = || prop_oneof![6 => Just(0_u64), 1 => Just(1_u64), 1 => Just(2_u64)];
-    let next = prop_oneof![1 => Just(0_u64), 6 => Just(1_u64), 1 => Just(2_u64)];
+fn leader_command() -> impl Strategy<Value = LeaderCommandTemplate> {
+    let offset = || prop_oneof![6 => Just(0_u64), 1 => Just(1_u64), 1 => Just(2_u64)];
+    let open_offset = prop_oneof![1 => Just(0_u64), 6 => Just(1_u64), 1 => Just(2_u64)];
     let setting = prop_oneof![
         4 => any::<bool>().prop_map(Setting::PutsRefused),
         1 => select(vec![2, 5, u64::MAX]).prop_map(Setting::JobsMax),
@@ -298,17 +315,17 @@ fn leader_word() -> impl Strategy<Value = DraftLeader> {
         1 => (0..3_u32).prop_map(Setting::FeatureLevel),
     ];
     prop_oneof![
-        3 => (node(), next).prop_map(|(node, off)| DraftLeader::Open(node, off)),
-        4 => (node(), off()).prop_map(|(node, off)| DraftLeader::Suspend(node, off)),
-        5 => (node(), off()).prop_map(|(node, off)| DraftLeader::Resume(node, off)),
-        2 => (node(), off()).prop_map(|(node, off)| DraftLeader::Expire(node, off)),
-        2 => (node(), off(), keep_ms()).prop_map(|(node, off, ms)| DraftLeader::Orphan(node, off, ms)),
-        3 => (node(), off(), select(vec![0, 1, 1_000, 3_000]))
-            .prop_map(|(node, off, ms)| DraftLeader::TakeBack(node, off, ms)),
-        2 => Just(DraftLeader::Word(LeaderCommand::Tick)),
-        2 => setting.prop_map(|setting| DraftLeader::Word(LeaderCommand::Set(setting))),
+        3 => (node(), open_offset).prop_map(|(node, offset)| LeaderCommandTemplate::Open(node, offset)),
+        4 => (node(), offset()).prop_map(|(node, offset)| LeaderCommandTemplate::Suspend(node, offset)),
+        5 => (node(), offset()).prop_map(|(node, offset)| LeaderCommandTemplate::Resume(node, offset)),
+        2 => (node(), offset()).prop_map(|(node, offset)| LeaderCommandTemplate::Expire(node, offset)),
+        2 => (node(), offset(), keep_ms()).prop_map(|(node, offset, ms)| LeaderCommandTemplate::Orphan(node, offset, ms)),
+        3 => (node(), offset(), select(vec![0, 1, 1_000, 3_000]))
+            .prop_map(|(node, offset, ms)| LeaderCommandTemplate::Revoke(node, offset, ms)),
+        2 => Just(LeaderCommandTemplate::Literal(LeaderCommand::Tick)),
+        2 => setting.prop_map(|setting| LeaderCommandTemplate::Literal(LeaderCommand::Set(setting))),
         // Rare, because nothing happens on a node after it.
         1 => prop_oneof![9 => Just(NodeId(9)), 1 => node()]
-            .prop_map(|node| DraftLeader::Word(LeaderCommand::RetireNode(node))),
+            .prop_map(|node| LeaderCommandTemplate::Literal(LeaderCommand::RetireNode(node))),
     ]
 }

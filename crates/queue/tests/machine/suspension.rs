@@ -1,166 +1,203 @@
 //! Waiters of a node that is away.
 
-use trellis_queue::{Answer, LeaderCommand, Verdict};
+use trellis_queue::{CommandReply, CommandStatus, LeaderCommand};
 
-use crate::story::{Story, origin, reserve};
+use crate::fixture::{Fixture, incarnation, reserve};
 
 /// A dead node's waiters must not swallow jobs.
 #[test]
-fn the_waiters_of_a_suspended_origin_are_passed_over() {
-    let mut story = Story::begins();
-    let (ann, bob, cid) = (
-        story.person(),
-        story.person_at(origin(2, 1)),
-        story.person_at(origin(1, 1)),
+fn the_waiters_of_a_suspended_node_are_skipped() {
+    let mut fixture = Fixture::new();
+    let (alice, bob, carol) = (
+        fixture.new_session(),
+        fixture.new_session_on(incarnation(2, 1)),
+        fixture.new_session_on(incarnation(1, 1)),
     );
-    story.waits(bob, &["mail"]);
-    story.waits(cid, &["mail"]);
-    story.leader(LeaderCommand::SuspendOrigin(origin(2, 1)));
-    let first = story.put(ann, "mail");
-    assert_eq!((story.gets(bob), story.gets(cid)), (None, Some(first)));
-    let second = story.put(ann, "mail");
-    assert_eq!(story.state(second), "ready");
-    story.leader(LeaderCommand::ResumeOrigin(origin(2, 1)));
-    assert_eq!(story.gets(bob), Some(second), "offered in the same apply");
+    fixture.reserve_blocking(bob, &["mail"]);
+    fixture.reserve_blocking(carol, &["mail"]);
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(incarnation(2, 1)));
+    let first = fixture.put(alice, "mail");
+    assert_eq!(
+        (
+            fixture.take_received_job(bob),
+            fixture.take_received_job(carol)
+        ),
+        (None, Some(first))
+    );
+    let second = fixture.put(alice, "mail");
+    assert_eq!(fixture.state(second), "ready");
+    fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(incarnation(2, 1)));
+    assert_eq!(
+        fixture.take_received_job(bob),
+        Some(second),
+        "the resume dispatches the job in the same entry"
+    );
 }
 
 /// He kept his place in line meanwhile.
 #[test]
-fn a_resumed_waiter_stands_where_he_stood() {
-    let mut story = Story::begins();
-    let (ann, bob, cid) = (
-        story.person(),
-        story.person_at(origin(2, 1)),
-        story.person_at(origin(1, 1)),
+fn a_resumed_waiter_keeps_its_position() {
+    let mut fixture = Fixture::new();
+    let (alice, bob, carol) = (
+        fixture.new_session(),
+        fixture.new_session_on(incarnation(2, 1)),
+        fixture.new_session_on(incarnation(1, 1)),
     );
-    story.waits(bob, &["mail"]);
-    story.waits(cid, &["mail"]);
-    story.leader(LeaderCommand::SuspendOrigin(origin(2, 1)));
-    story.leader(LeaderCommand::ResumeOrigin(origin(2, 1)));
-    let letter = story.put(ann, "mail");
-    assert_eq!(story.gets(bob), Some(letter));
+    fixture.reserve_blocking(bob, &["mail"]);
+    fixture.reserve_blocking(carol, &["mail"]);
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(incarnation(2, 1)));
+    fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(incarnation(2, 1)));
+    let job = fixture.put(alice, "mail");
+    assert_eq!(fixture.take_received_job(bob), Some(job));
 }
 
 /// The best job first, each to the first in line for it.
 #[test]
-fn a_resume_hands_out_the_best_jobs_of_all_tubes_that_are_waited_for() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let far = origin(2, 1);
-    let (bob, cid) = (story.person_at(far), story.person_at(far));
-    story.waits(bob, &["a", "b"]);
-    story.waits(cid, &["b", "c"]);
-    story.leader(LeaderCommand::SuspendOrigin(far));
-    let dull = story.put_as(ann, "a", 9, 0, 60);
-    let best = story.put_as(ann, "b", 0, 0, 60);
-    let good = story.put_as(ann, "c", 5, 0, 60);
-    let other = story.put(ann, "nobody-waits-here");
-    story.leader(LeaderCommand::ResumeOrigin(far));
-    assert_eq!((story.gets(bob), story.gets(cid)), (Some(best), Some(good)));
-    assert_eq!((story.state(dull), story.state(other)), ("ready", "ready"));
+fn a_resume_dispatches_the_best_jobs_across_watched_tubes() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let remote = incarnation(2, 1);
+    let (bob, carol) = (
+        fixture.new_session_on(remote),
+        fixture.new_session_on(remote),
+    );
+    fixture.reserve_blocking(bob, &["a", "b"]);
+    fixture.reserve_blocking(carol, &["b", "c"]);
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(remote));
+    let low_priority = fixture.put_with(alice, "a", 9, 0, 60);
+    let best = fixture.put_with(alice, "b", 0, 0, 60);
+    let second_best = fixture.put_with(alice, "c", 5, 0, 60);
+    let unwatched = fixture.put(alice, "nobody-waits-here");
+    fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(remote));
+    assert_eq!(
+        (
+            fixture.take_received_job(bob),
+            fixture.take_received_job(carol)
+        ),
+        (Some(best), Some(second_best))
+    );
+    assert_eq!(
+        (fixture.state(low_priority), fixture.state(unwatched)),
+        ("ready", "ready")
+    );
 }
 
 /// Not only the first job of a tube.
 #[test]
-fn a_resume_serves_all_that_wait_for_one_tube() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let far = origin(2, 1);
-    let (bob, cid) = (story.person_at(far), story.person_at(far));
-    story.waits(bob, &["mail"]);
-    story.waits(cid, &["mail"]);
-    story.leader(LeaderCommand::SuspendOrigin(far));
-    let jobs = [0; 3].map(|_| story.put(ann, "mail"));
-    story.leader(LeaderCommand::ResumeOrigin(far));
+fn a_resume_serves_all_waiters_of_a_tube() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let remote = incarnation(2, 1);
+    let (bob, carol) = (
+        fixture.new_session_on(remote),
+        fixture.new_session_on(remote),
+    );
+    fixture.reserve_blocking(bob, &["mail"]);
+    fixture.reserve_blocking(carol, &["mail"]);
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(remote));
+    let jobs = [0; 3].map(|_| fixture.put(alice, "mail"));
+    fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(remote));
     assert_eq!(
-        [bob, cid].map(|who| story.gets(who)),
+        [bob, carol].map(|session| fixture.take_received_job(session)),
         [jobs[0], jobs[1]].map(Some)
     );
-    assert_eq!(story.state(jobs[2]), "ready");
+    assert_eq!(fixture.state(jobs[2]), "ready");
 }
 
 /// A reserve of a suspended origin parks beside a ready job; a poll is decided as usual.
 #[test]
-fn a_reserve_of_a_suspended_origin_waits_but_a_poll_takes() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let far = origin(2, 1);
-    let (bob, cid) = (story.person_at(far), story.person_at(far));
-    story.leader(LeaderCommand::SuspendOrigin(far));
-    let first = story.put(ann, "mail");
-    let second = story.put(ann, "mail");
-    story.waits(bob, &["mail"]);
-    assert_eq!(story.takes(cid, &["mail"]), Some(first));
-    assert_eq!(story.state(second), "ready");
-    story.leader(LeaderCommand::ResumeOrigin(far));
-    assert_eq!(story.gets(bob), Some(second));
+fn on_a_suspended_node_only_a_zero_timeout_reserve_gets_a_job() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let remote = incarnation(2, 1);
+    let (bob, carol) = (
+        fixture.new_session_on(remote),
+        fixture.new_session_on(remote),
+    );
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(remote));
+    let first = fixture.put(alice, "mail");
+    let second = fixture.put(alice, "mail");
+    fixture.reserve_blocking(bob, &["mail"]);
+    assert_eq!(fixture.try_reserve(carol, &["mail"]), Some(first));
+    assert_eq!(fixture.state(second), "ready");
+    fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(remote));
+    assert_eq!(fixture.take_received_job(bob), Some(second));
 }
 
 /// Not even beside a ready job is there anything to wait for: the warning is due at once.
 #[test]
-fn a_suspended_holder_inside_the_margin_is_warned_at_once() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let bob = story.person_at(origin(2, 1));
-    story.put_as(bob, "mail", 0, 0, 1);
-    story.takes(bob, &["mail"]);
-    story.put(ann, "mail");
-    story.leader(LeaderCommand::SuspendOrigin(origin(2, 1)));
+fn a_suspended_holder_in_the_safety_margin_gets_deadline_soon_at_once() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let bob = fixture.new_session_on(incarnation(2, 1));
+    fixture.put_with(bob, "mail", 0, 0, 1);
+    fixture.try_reserve(bob, &["mail"]);
+    fixture.put(alice, "mail");
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(incarnation(2, 1)));
     assert_eq!(
-        story.says(bob, reserve(&["mail"])),
-        Verdict::Answer(Answer::DeadlineSoon)
+        fixture.submit(bob, reserve(&["mail"])),
+        CommandStatus::Reply(CommandReply::DeadlineSoon)
     );
 }
 
 /// Its due events go on.
 #[test]
-fn a_suspended_waiter_times_out_and_is_warned_like_any_other() {
-    let mut story = Story::begins();
-    let far = origin(2, 1);
-    let (bob, cid) = (story.person_at(far), story.person_at(far));
-    story.put_as(bob, "mail", 0, 0, 3);
-    story.takes(bob, &["mail"]);
-    story.waits(bob, &["mail"]);
-    story.waits_for(cid, &["mail"], 1);
-    story.leader(LeaderCommand::SuspendOrigin(far));
-    story.at(2).tick();
-    assert_eq!(story.hears(cid), [Answer::TimedOut]);
-    assert_eq!(story.hears(bob), [Answer::DeadlineSoon]);
+fn a_suspended_waiter_still_gets_timed_out_and_deadline_soon() {
+    let mut fixture = Fixture::new();
+    let remote = incarnation(2, 1);
+    let (bob, carol) = (
+        fixture.new_session_on(remote),
+        fixture.new_session_on(remote),
+    );
+    fixture.put_with(bob, "mail", 0, 0, 3);
+    fixture.try_reserve(bob, &["mail"]);
+    fixture.reserve_blocking(bob, &["mail"]);
+    fixture.reserve_blocking_for(carol, &["mail"], 1);
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(remote));
+    fixture.at(2).tick();
+    assert_eq!(fixture.take_replies(carol), [CommandReply::TimedOut]);
+    assert_eq!(fixture.take_replies(bob), [CommandReply::DeadlineSoon]);
 }
 
 /// `TIMED_OUT` is said only when nothing is ready: a wait that was passed over is not over yet.
 #[test]
-fn a_passed_over_waiter_does_not_time_out_beside_a_ready_job() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let far = origin(2, 1);
-    let (bob, cid) = (story.person_at(far), story.person_at(far));
-    story.waits_for(bob, &["mail"], 1);
-    story.waits_for(cid, &["mail"], 1);
-    story.leader(LeaderCommand::SuspendOrigin(far));
-    let letter = story.put(ann, "mail");
-    story.at(2).tick();
-    story.at(3).tick();
-    assert_eq!((story.hears(bob), story.hears(cid)), (vec![], vec![]));
-    story.leader(LeaderCommand::ResumeOrigin(far));
-    assert_eq!(story.gets(bob), Some(letter));
+fn a_skipped_waiter_does_not_time_out_while_a_job_is_ready() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let remote = incarnation(2, 1);
+    let (bob, carol) = (
+        fixture.new_session_on(remote),
+        fixture.new_session_on(remote),
+    );
+    fixture.reserve_blocking_for(bob, &["mail"], 1);
+    fixture.reserve_blocking_for(carol, &["mail"], 1);
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(remote));
+    let job = fixture.put(alice, "mail");
+    fixture.at(2).tick();
+    fixture.at(3).tick();
+    assert_eq!(
+        (fixture.take_replies(bob), fixture.take_replies(carol)),
+        (vec![], vec![])
+    );
+    fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(remote));
+    assert_eq!(fixture.take_received_job(bob), Some(job));
     // Nothing is left for the other, and now that is the truth.
-    story.at(4).tick();
-    assert_eq!(story.hears(cid), [Answer::TimedOut]);
+    fixture.at(4).tick();
+    assert_eq!(fixture.take_replies(carol), [CommandReply::TimedOut]);
 }
 
 /// Somebody else took it meanwhile.
 #[test]
-fn a_passed_over_waiter_times_out_once_nothing_is_ready() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let far = origin(2, 1);
-    let bob = story.person_at(far);
-    story.waits_for(bob, &["mail"], 1);
-    story.leader(LeaderCommand::SuspendOrigin(far));
-    let letter = story.put(ann, "mail");
-    story.at(2).tick();
-    assert_eq!(story.takes(ann, &["mail"]), Some(letter));
-    story.at(3).tick();
-    assert_eq!(story.hears(bob), [Answer::TimedOut]);
+fn a_skipped_waiter_times_out_once_no_job_is_ready() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let remote = incarnation(2, 1);
+    let bob = fixture.new_session_on(remote);
+    fixture.reserve_blocking_for(bob, &["mail"], 1);
+    fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(remote));
+    let job = fixture.put(alice, "mail");
+    fixture.at(2).tick();
+    assert_eq!(fixture.try_reserve(alice, &["mail"]), Some(job));
+    fixture.at(3).tick();
+    assert_eq!(fixture.take_replies(bob), [CommandReply::TimedOut]);
 }

@@ -1,169 +1,206 @@
 //! How long a tube exists, and what is waited for by name.
 
-use trellis_queue::{Answer, Command, LeaderCommand, Verdict};
+use trellis_queue::{Command, CommandReply, CommandStatus, LeaderCommand};
 
-use crate::story::{Story, name, origin, reference, reserve};
+use crate::fixture::{Fixture, incarnation, name, reserve, tube_ref};
 
-fn list(story: &Story) -> Vec<&str> {
-    story.machine.tubes().map(|name| name.as_str()).collect()
+fn tube_names(fixture: &Fixture) -> Vec<&str> {
+    fixture.machine.tubes().map(|name| name.as_str()).collect()
 }
 
 /// 113.
 #[test]
-fn default_is_always_there() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let letter = story.put(ann, "default");
-    story.delete(ann, letter);
-    story.uses(ann, "default");
-    story.forsakes(ann, "default");
-    assert_eq!(list(&story), ["default"]);
-    assert_eq!(story.tube("default").deletes, 1, "and so are its counters");
+fn the_default_tube_always_exists() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let job = fixture.put(alice, "default");
+    fixture.delete(alice, job);
+    fixture.add_reference(alice, "default");
+    fixture.remove_reference(alice, "default");
+    assert_eq!(tube_names(&fixture), ["default"]);
+    assert_eq!(
+        fixture.tube("default").deletes,
+        1,
+        "its counters are kept too"
+    );
 }
 
 /// 113: in whatever state they are.
 #[test]
 fn a_tube_exists_while_it_has_jobs() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let ready = story.put(ann, "ready");
-    let delayed = story.put_as(ann, "delayed", 0, 9, 60);
-    let buried = story.put(ann, "buried");
-    story.takes(ann, &["buried"]);
-    story.bury(ann, buried, 0);
-    let held = story.put(ann, "held");
-    story.takes(ann, &["held"]);
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let ready = fixture.put(alice, "ready");
+    let delayed = fixture.put_with(alice, "delayed", 0, 9, 60);
+    let buried = fixture.put(alice, "buried");
+    fixture.try_reserve(alice, &["buried"]);
+    fixture.bury(alice, buried, 0);
+    let reserved = fixture.put(alice, "held");
+    fixture.try_reserve(alice, &["held"]);
     assert_eq!(
-        list(&story),
+        tube_names(&fixture),
         ["default", "ready", "delayed", "buried", "held"]
     );
-    for job in [ready, delayed, buried, held] {
-        assert_eq!(story.delete(ann, job), Answer::Deleted);
+    for job in [ready, delayed, buried, reserved] {
+        assert_eq!(fixture.delete(alice, job), CommandReply::Deleted);
     }
-    assert_eq!(list(&story), ["default"]);
+    assert_eq!(tube_names(&fixture), ["default"]);
 }
 
 /// 113: a reference is what an origin sets for all its sessions together.
 #[test]
-fn a_tube_exists_while_an_origin_refers_to_it() {
-    let mut story = Story::begins();
-    let (near, far) = (story.person(), story.person_at(origin(2, 1)));
-    assert_eq!(story.uses(near, "mail"), Answer::Referenced);
+fn a_tube_exists_while_an_incarnation_refers_to_it() {
+    let mut fixture = Fixture::new();
+    let (local, remote) = (
+        fixture.new_session(),
+        fixture.new_session_on(incarnation(2, 1)),
+    );
     assert_eq!(
-        story.uses(near, "mail"),
-        Answer::Referenced,
+        fixture.add_reference(local, "mail"),
+        CommandReply::TubeRefUpdated
+    );
+    assert_eq!(
+        fixture.add_reference(local, "mail"),
+        CommandReply::TubeRefUpdated,
         "setting is idempotent"
     );
-    assert_eq!(story.uses(far, "mail"), Answer::Referenced);
-    assert!(story.machine.has_reference(origin(1, 1), &name("mail")));
-    story.forsakes(near, "mail");
-    assert!(!story.machine.has_reference(origin(1, 1), &name("mail")));
-    assert_eq!(list(&story), ["default", "mail"]);
-    story.forsakes(near, "mail");
     assert_eq!(
-        list(&story),
-        ["default", "mail"],
-        "clearing again takes nobody else's"
+        fixture.add_reference(remote, "mail"),
+        CommandReply::TubeRefUpdated
     );
-    story.forsakes(far, "mail");
-    assert_eq!(list(&story), ["default"]);
+    assert!(
+        fixture
+            .machine
+            .has_reference(incarnation(1, 1), &name("mail"))
+    );
+    fixture.remove_reference(local, "mail");
+    assert!(
+        !fixture
+            .machine
+            .has_reference(incarnation(1, 1), &name("mail"))
+    );
+    assert_eq!(tube_names(&fixture), ["default", "mail"]);
+    fixture.remove_reference(local, "mail");
     assert_eq!(
-        story.forsakes(far, "mail"),
-        Answer::Referenced,
+        tube_names(&fixture),
+        ["default", "mail"],
+        "removing a reference twice does not affect another node's"
+    );
+    fixture.remove_reference(remote, "mail");
+    assert_eq!(tube_names(&fixture), ["default"]);
+    assert_eq!(
+        fixture.remove_reference(remote, "mail"),
+        CommandReply::TubeRefUpdated,
         "clearing is idempotent"
     );
 }
 
 #[test]
-fn an_origins_end_clears_its_references() {
-    let mut story = Story::begins();
-    let (near, far) = (story.person(), story.person_at(origin(2, 1)));
-    story.uses(far, "his");
-    story.uses(far, "shared");
-    story.uses(near, "shared");
-    story.leader(LeaderCommand::ExpireOrigin(origin(2, 1)));
-    assert_eq!(list(&story), ["default", "shared"]);
-    assert!(!story.machine.has_reference(origin(2, 1), &name("shared")));
+fn ending_an_incarnation_removes_its_references() {
+    let mut fixture = Fixture::new();
+    let (local, remote) = (
+        fixture.new_session(),
+        fixture.new_session_on(incarnation(2, 1)),
+    );
+    fixture.add_reference(remote, "his");
+    fixture.add_reference(remote, "shared");
+    fixture.add_reference(local, "shared");
+    fixture.apply_leader_command(LeaderCommand::ExpireIncarnation(incarnation(2, 1)));
+    assert_eq!(tube_names(&fixture), ["default", "shared"]);
+    assert!(
+        !fixture
+            .machine
+            .has_reference(incarnation(2, 1), &name("shared"))
+    );
 }
 
 /// 114.
 #[test]
-fn a_tube_made_again_counts_from_0() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let letter = story.put(ann, "mail");
-    story.uses(ann, "mail");
-    story.delete(ann, letter);
+fn a_recreated_tube_has_new_counters() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let job = fixture.put(alice, "mail");
+    fixture.add_reference(alice, "mail");
+    fixture.delete(alice, job);
     assert_eq!(
-        (story.tube("mail").total_jobs, story.tube("mail").deletes),
+        (
+            fixture.tube("mail").total_jobs,
+            fixture.tube("mail").deletes
+        ),
         (1, 1)
     );
-    story.forsakes(ann, "mail");
-    story.uses(ann, "mail");
+    fixture.remove_reference(alice, "mail");
+    fixture.add_reference(alice, "mail");
     assert_eq!(
-        (story.tube("mail").total_jobs, story.tube("mail").deletes),
+        (
+            fixture.tube("mail").total_jobs,
+            fixture.tube("mail").deletes
+        ),
         (0, 0)
     );
 }
 
 /// 115: neither do reserve and kick.
 #[test]
-fn only_put_and_references_make_a_tube() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    story.pause(ann, "a", 1);
-    story.kick(ann, "b", 1);
-    story.poll(ann, &["c"]);
-    story.forsakes(ann, "d");
-    story.waits(ann, &["e"]);
-    assert_eq!(list(&story), ["default"]);
+fn pause_kick_and_reserve_do_not_create_a_tube() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    fixture.pause(alice, "a", 1);
+    fixture.kick(alice, "b", 1);
+    fixture.poll(alice, &["c"]);
+    fixture.remove_reference(alice, "d");
+    fixture.reserve_blocking(alice, &["e"]);
+    assert_eq!(tube_names(&fixture), ["default"]);
 }
 
 /// The tube died while somebody waited for it; the next job brings it back, and he gets it.
 #[test]
-fn a_wait_outlives_the_tube() {
-    let mut story = Story::begins();
-    let (ann, bob) = (story.person(), story.person());
-    story.uses(ann, "mail");
-    story.waits(bob, &["mail"]);
-    story.pause(ann, "mail", 60);
-    story.forsakes(ann, "mail");
-    assert!(!story.exists("mail"));
-    let letter = story.put(ann, "mail");
-    assert_eq!(story.gets(bob), Some(letter));
+fn a_blocked_reserve_outlives_its_tube() {
+    let mut fixture = Fixture::new();
+    let (alice, bob) = (fixture.new_session(), fixture.new_session());
+    fixture.add_reference(alice, "mail");
+    fixture.reserve_blocking(bob, &["mail"]);
+    fixture.pause(alice, "mail", 60);
+    fixture.remove_reference(alice, "mail");
+    assert!(!fixture.tube_exists("mail"));
+    let job = fixture.put(alice, "mail");
+    assert_eq!(fixture.take_received_job(bob), Some(job));
 }
 
 #[test]
-fn whoever_waits_for_a_tube_is_counted_also_if_it_was_made_later() {
-    let mut story = Story::begins();
-    let (ann, bob) = (story.person(), story.person_at(origin(2, 1)));
-    story.waits(bob, &["mail"]);
-    story.uses(ann, "mail");
-    assert_eq!(story.tube("mail").waiting, 1);
+fn a_new_tube_counts_existing_waiters() {
+    let mut fixture = Fixture::new();
+    let (alice, bob) = (
+        fixture.new_session(),
+        fixture.new_session_on(incarnation(2, 1)),
+    );
+    fixture.reserve_blocking(bob, &["mail"]);
+    fixture.add_reference(alice, "mail");
+    assert_eq!(fixture.tube("mail").waiting, 1);
 }
 
 /// Of an origin, never Skipped, never dropped, whatever connection it travels under.
 #[test]
-fn a_reference_is_noted_while_its_session_waits() {
-    let mut story = Story::begins();
-    let ann = story.person();
-    let verdicts = story.batch(vec![
-        (ann, reserve(&["mail"])),
-        (ann, reference("mail", true)),
+fn a_tube_ref_is_applied_while_its_session_is_blocked() {
+    let mut fixture = Fixture::new();
+    let alice = fixture.new_session();
+    let statuses = fixture.apply_batch(vec![
+        (alice, reserve(&["mail"])),
+        (alice, tube_ref("mail", true)),
         (
-            ann,
+            alice,
             Command::Touch {
                 job: trellis_types::JobId(1),
             },
         ),
     ]);
     assert_eq!(
-        verdicts,
+        statuses,
         [
-            Verdict::Parked,
-            Verdict::Answer(Answer::Referenced),
-            Verdict::Skipped
+            CommandStatus::Blocked,
+            CommandStatus::Reply(CommandReply::TubeRefUpdated),
+            CommandStatus::Skipped
         ]
     );
-    assert!(story.exists("mail"));
+    assert!(fixture.tube_exists("mail"));
 }

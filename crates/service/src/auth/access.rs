@@ -10,20 +10,20 @@ use std::{
 use http::HeaderMap;
 use tokio::time::Instant;
 use trellis_api::{Code, Problem, tokens::Access, workers::WORKER_NAME};
-use trellis_node::PassedCaller;
+use trellis_node::ForwardedCaller;
 use trellis_queue::{Protocol, WorkerInfo};
 use trellis_tls::RateLimitedLog;
 use trellis_types::{AllowList, limits};
 
 use super::{
     permissions::{Permission, Permissions},
-    token_file::{self, AccessFile, Entry, TokenError},
+    token_file::{self, AccessFile, TokenError, TokenRecord},
 };
 
 /// The identity of a caller without a token.
 const ANONYMOUS: &str = "-";
 /// How long a request may use a verification. Together with the token cache, this stays below two seconds.
-const VERIFIED_FOR: Duration = Duration::from_millis(500);
+const VERIFICATION_TTL: Duration = Duration::from_millis(500);
 
 /// Which clients of a port need a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,8 +45,8 @@ struct Inner {
     networks: AllowList,
     policy: TokenPolicy,
     file: Option<AccessFile>,
-    connections: RateLimitedLog,
-    requests: RateLimitedLog,
+    refused_connections: RateLimitedLog,
+    refused_requests: RateLimitedLog,
 }
 
 /// The sender of a request.
@@ -63,19 +63,19 @@ pub struct Caller {
     identity: String,
     /// The name that it gave itself as a worker, if any.
     worker_name: String,
-    authenticated: Instant,
-    token: Result<Arc<Entry>, TokenError>,
+    authenticated_at: Instant,
+    token: Result<Arc<TokenRecord>, TokenError>,
 }
 
 /// A missing permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Denied {
+pub struct PermissionError {
     code: Code,
     reason: String,
 }
 
-impl From<Denied> for Problem {
-    fn from(denied: Denied) -> Self {
+impl From<PermissionError> for Problem {
+    fn from(denied: PermissionError) -> Self {
         Self::new(denied.code, denied.reason)
     }
 }
@@ -87,8 +87,8 @@ impl AccessControl {
             networks,
             policy,
             file,
-            connections: RateLimitedLog::new("refusing connections to an HTTP port"),
-            requests: RateLimitedLog::new("refusing requests"),
+            refused_connections: RateLimitedLog::new("refusing connections to an HTTP port"),
+            refused_requests: RateLimitedLog::new("refusing requests"),
         }))
     }
 
@@ -96,7 +96,7 @@ impl AccessControl {
     pub fn admits(&self, address: SocketAddr) -> bool {
         let admits = self.0.networks.allows(address.ip());
         if !admits {
-            self.0.connections.note(&format_args!(
+            self.0.refused_connections.record(&format_args!(
                 "{} is not in an allowed network",
                 address.ip()
             ));
@@ -124,9 +124,9 @@ impl AccessControl {
             identity: token_id(headers).unwrap_or(ANONYMOUS).to_owned(),
             worker_name: headers
                 .get(WORKER_NAME)
-                .map(|name| worker_text(&String::from_utf8_lossy(name.as_bytes())))
+                .map(|name| sanitize_worker_text(&String::from_utf8_lossy(name.as_bytes())))
                 .unwrap_or_default(),
-            authenticated: Instant::now(),
+            authenticated_at: Instant::now(),
             token,
         }
     }
@@ -167,7 +167,7 @@ impl AccessControl {
         address: SocketAddr,
         headers: &HeaderMap,
         is_direct: bool,
-    ) -> Result<(), Denied> {
+    ) -> Result<(), PermissionError> {
         let mut caller = self.caller(address, headers);
         if self.0.policy == TokenPolicy::Nobody {
             caller.is_trusted = is_direct && is_local(address.ip(), headers);
@@ -210,23 +210,23 @@ impl Caller {
             || self
                 .token
                 .as_ref()
-                .is_ok_and(|token| token.rights.include(permission))
+                .is_ok_and(|token| token.permissions.allows(permission))
     }
 
     /// As [`Self::may`], but explains and logs a refusal.
-    pub fn check(&self, permission: Permission<'_>) -> Result<(), Denied> {
+    pub fn check(&self, permission: Permission<'_>) -> Result<(), PermissionError> {
         if self.may(permission) {
             return Ok(());
         }
         let denied = match &self.token {
-            Ok(token) => Denied {
+            Ok(token) => PermissionError {
                 code: Code::NotAllowed,
                 reason: format!(
                     "the token {:?} lacks the permission {permission}",
                     token.name
                 ),
             },
-            Err(error) => Denied {
+            Err(error) => PermissionError {
                 code: Code::NoToken,
                 reason: format!(
                     "{error}; this request requires a token with the permission {permission}"
@@ -243,7 +243,7 @@ impl Caller {
     }
 
     /// Whether the caller is identified without the replicated tokens.
-    pub fn is_known(&self) -> bool {
+    pub fn is_identified(&self) -> bool {
         self.is_trusted || self.token.is_ok()
     }
 
@@ -269,15 +269,16 @@ impl Caller {
 
     /// Whether the tokens of both callers grant the same permissions.
     pub fn has_same_permissions(&self, other: &Self) -> bool {
-        self.token.as_ref().map(|it| &it.rights) == other.token.as_ref().map(|it| &it.rights)
+        self.token.as_ref().map(|entry| &entry.permissions)
+            == other.token.as_ref().map(|entry| &entry.permissions)
     }
 
     /// Logs that its request was refused. `reason` must not contain secrets.
     pub fn log_refusal(&self, reason: &str) {
         self.control
             .0
-            .requests
-            .note(&format_args!("{}: {reason}", self.address));
+            .refused_requests
+            .record(&format_args!("{}: {reason}", self.address));
     }
 
     /// Whether the caller has a valid token.
@@ -301,7 +302,7 @@ impl Caller {
 
     /// Whether its token was verified so long ago that it may have been revoked since.
     pub fn is_stale(&self) -> bool {
-        !self.is_trusted && self.authenticated.elapsed() > VERIFIED_FOR
+        !self.is_trusted && self.authenticated_at.elapsed() > VERIFICATION_TTL
     }
 
     /// The owner of its idempotency keys, if known.
@@ -310,7 +311,7 @@ impl Caller {
     }
 
     /// The owner of its share of a budget: its token or, without one, its address.
-    pub fn client(&self) -> String {
+    pub fn budget_owner(&self) -> String {
         match self
             .identity()
             .filter(|identity| self.has_token() && *identity != ANONYMOUS)
@@ -321,24 +322,24 @@ impl Caller {
     }
 
     /// Encodes the caller for another group.
-    pub(crate) fn to_peer(&self) -> PassedCaller {
-        let rights = match &self.token {
+    pub(crate) fn to_peer(&self) -> ForwardedCaller {
+        let permissions = match &self.token {
             _ if self.is_trusted => Permissions::all().names(),
-            Ok(token) => token.rights.names(),
+            Ok(token) => token.permissions.names(),
             Err(_) => Vec::new(),
         };
-        PassedCaller {
+        ForwardedCaller {
             name: self.name().to_owned(),
-            rights,
+            permissions,
             address: self.address.to_string(),
             identity: self.identity.clone(),
-            worker: self.worker_name.clone(),
+            worker_name: self.worker_name.clone(),
         }
     }
 
     /// This node, when it sends a request of its own to another group.
     pub fn node() -> Self {
-        let entry = Entry::verified("a node of another group".to_owned(), Permissions::all());
+        let entry = TokenRecord::verified("a node of another group".to_owned(), Permissions::all());
         Self {
             control: PEER_ACCESS.clone(),
             address: IpAddr::from([0; 4]),
@@ -347,7 +348,7 @@ impl Caller {
             may_wait: true,
             identity: ANONYMOUS.to_owned(),
             worker_name: String::new(),
-            authenticated: Instant::now(),
+            authenticated_at: Instant::now(),
             token: Ok(Arc::new(entry)),
         }
     }
@@ -358,8 +359,8 @@ impl Caller {
     }
 
     /// The inverse of [`Self::to_peer`].
-    pub(crate) fn from_peer(caller: PassedCaller) -> Option<Self> {
-        let rights = Permissions::parse(&caller.rights).ok()?;
+    pub(crate) fn from_peer(caller: ForwardedCaller) -> Option<Self> {
+        let permissions = Permissions::parse(&caller.permissions).ok()?;
         Some(Self {
             control: PEER_ACCESS.clone(),
             address: caller.address.parse().ok()?,
@@ -367,9 +368,9 @@ impl Caller {
             is_forwarded: true,
             may_wait: true,
             identity: caller.identity,
-            worker_name: worker_text(&caller.worker),
-            authenticated: Instant::now(),
-            token: Ok(Arc::new(Entry::verified(caller.name, rights))),
+            worker_name: sanitize_worker_text(&caller.worker_name),
+            authenticated_at: Instant::now(),
+            token: Ok(Arc::new(TokenRecord::verified(caller.name, permissions))),
         })
     }
 
@@ -385,7 +386,7 @@ impl Caller {
             protocol,
             address: self.address.to_string(),
             name: self.worker_name.clone(),
-            token: token.map(worker_text).unwrap_or_default(),
+            token: token.map(sanitize_worker_text).unwrap_or_default(),
         })
     }
 
@@ -396,7 +397,7 @@ impl Caller {
 }
 
 /// A pull is never refused for its worker's name, so the name is cleaned and truncated instead.
-fn worker_text(text: &str) -> String {
+fn sanitize_worker_text(text: &str) -> String {
     let mut text = text.replace(char::is_control, "");
     text.truncate(text.floor_char_boundary(limits::WORKER_TEXT_BYTES_MAX));
     text

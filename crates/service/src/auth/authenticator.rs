@@ -43,7 +43,7 @@ impl Authenticator {
         headers: &HeaderMap,
     ) -> Result<Caller, Problem> {
         let caller = self.access.caller(address, headers);
-        let Some(id) = token_id(headers).filter(|_| !caller.is_known()) else {
+        let Some(id) = token_id(headers).filter(|_| !caller.is_identified()) else {
             return Ok(caller);
         };
         // Boxed, because its large state would otherwise be part of every request's future.
@@ -69,7 +69,7 @@ impl Authenticator {
     /// As [`Self::report_unverified`], for a settlement that names its queue in the unread body.
     pub fn report_unverified_settlement(&self) {
         if let Ok(node) = self.local.node() {
-            node.core().report_incident();
+            node.data_plane().report_incident();
         }
     }
 
@@ -82,7 +82,9 @@ impl Authenticator {
         key_id: Option<&str>,
     ) -> Result<Caller, Problem> {
         let caller = self.access.key_caller(address, headers, key_id);
-        let Some((key_id, id)) = key_id.zip(caller.identity()).filter(|_| !caller.is_known())
+        let Some((key_id, id)) = key_id
+            .zip(caller.identity())
+            .filter(|_| !caller.is_identified())
         else {
             return Ok(caller);
         };

@@ -20,42 +20,42 @@ pub enum Permission<'a> {
 
 /// The permissions of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Permissions(Vec<Granted>);
+pub struct Permissions(Vec<Grant>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Granted {
+enum Grant {
     Everything,
     Backup,
-    Queues(Access, Queues),
+    Queues(Access, QueuePattern),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Queues {
-    One(TubeName),
+enum QueuePattern {
+    Exact(TubeName),
     Prefix(String),
 }
 
 /// The syntax, for error messages.
-const KNOWN: &str = "admin (everything), backup, or read, produce, consume or admin with an optional :QUEUE or :PREFIX*";
+const SYNTAX: &str = "admin (everything), backup, or read, produce, consume or admin with an optional :QUEUE or :PREFIX*";
 
 impl Permissions {
     /// Parses permissions such as `admin`, `backup`, `read`, `produce:mail` and `consume:mail-*`.
     pub fn parse<S: AsRef<str>>(names: &[S]) -> Result<Self, String> {
         if names.is_empty() {
             return Err(format!(
-                "at least one permission is required; expected {KNOWN}"
+                "at least one permission is required; expected {SYNTAX}"
             ));
         }
-        let granted = names.iter().map(|word| {
-            let word = word.as_ref();
-            Granted::parse(word)
-                .ok_or_else(|| format!("invalid permission {word:?}; expected {KNOWN}"))
+        let grants = names.iter().map(|text| {
+            let text = text.as_ref();
+            Grant::parse(text)
+                .ok_or_else(|| format!("invalid permission {text:?}; expected {SYNTAX}"))
         });
-        granted.collect::<Result<_, _>>().map(Self)
+        grants.collect::<Result<_, _>>().map(Self)
     }
 
     pub(crate) fn all() -> Self {
-        Self(vec![Granted::Everything])
+        Self(vec![Grant::Everything])
     }
 
     /// The inverse of [`Self::parse`]. Groups exchange these strings.
@@ -64,25 +64,27 @@ impl Permissions {
     }
 
     /// Whether these permissions grant `permission`.
-    pub fn include(&self, permission: Permission<'_>) -> bool {
-        self.0.iter().any(|granted| match (granted, permission) {
-            (Granted::Everything, _) | (Granted::Backup, Permission::Backup) => true,
-            (Granted::Queues(own, queues), Permission::Queue(access, queue)) => {
-                own.includes(access) && queues.include(queue)
+    pub fn allows(&self, permission: Permission<'_>) -> bool {
+        self.0.iter().any(|grant| match (grant, permission) {
+            (Grant::Everything, _) | (Grant::Backup, Permission::Backup) => true,
+            (Grant::Queues(granted_access, queues), Permission::Queue(access, queue)) => {
+                granted_access.includes(access) && queues.matches(queue)
             }
-            (Granted::Queues(own, _), Permission::AnyQueue(access)) => own.includes(access),
+            (Grant::Queues(granted_access, _), Permission::AnyQueue(access)) => {
+                granted_access.includes(access)
+            }
             _ => false,
         })
     }
 }
 
-impl Granted {
-    fn parse(word: &str) -> Option<Self> {
-        let (access, queues) = match word.split_once(':') {
-            None => match word {
+impl Grant {
+    fn parse(text: &str) -> Option<Self> {
+        let (access, queues) = match text.split_once(':') {
+            None => match text {
                 "admin" => return Some(Self::Everything),
                 "backup" => return Some(Self::Backup),
-                _ => (word, "*"),
+                _ => (text, "*"),
             },
             Some(parts) => parts,
         };
@@ -95,32 +97,34 @@ impl Granted {
         };
         let queues = match queues.strip_suffix('*') {
             Some(prefix) if prefix.is_empty() || TubeName::parse(prefix.as_bytes()).is_ok() => {
-                Queues::Prefix(prefix.to_owned())
+                QueuePattern::Prefix(prefix.to_owned())
             }
             Some(_) => return None,
-            None => Queues::One(TubeName::parse(queues.as_bytes()).ok()?),
+            None => QueuePattern::Exact(TubeName::parse(queues.as_bytes()).ok()?),
         };
         Some(Self::Queues(access, queues))
     }
 }
 
-impl Queues {
-    fn include(&self, queue: &str) -> bool {
+impl QueuePattern {
+    fn matches(&self, queue: &str) -> bool {
         match self {
-            Self::One(name) => name.as_str() == queue,
+            Self::Exact(name) => name.as_str() == queue,
             // No queue is named `*`, so only the empty prefix matches it.
             Self::Prefix(prefix) => queue.starts_with(prefix),
         }
     }
 }
 
-impl fmt::Display for Granted {
+impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Everything => f.write_str("admin"),
             Self::Backup => f.write_str("backup"),
-            Self::Queues(access, Queues::One(name)) => write!(f, "{}:{name}", access.name()),
-            Self::Queues(access, Queues::Prefix(name)) => {
+            Self::Queues(access, QueuePattern::Exact(name)) => {
+                write!(f, "{}:{name}", access.name())
+            }
+            Self::Queues(access, QueuePattern::Prefix(name)) => {
                 write!(f, "{}:{name}*", access.name())
             }
         }
@@ -142,7 +146,7 @@ impl fmt::Display for Permission<'_> {
 mod tests {
     use super::*;
 
-    fn all() -> Vec<Permission<'static>> {
+    fn all_permissions() -> Vec<Permission<'static>> {
         let mut all = vec![Permission::Cluster, Permission::Backup];
         for queue in ["*", "mail", "mail-eu", "other"] {
             for access in [
@@ -159,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_permission_grants_exactly_what_it_names() {
-        for (word, expected) in [
+        for (text, expected) in [
             ("backup", &["backup"][..]),
             (
                 "read",
@@ -177,29 +181,34 @@ mod tests {
                 ],
             ),
         ] {
-            let permissions = Permissions::parse(&[word]).expect("a right");
-            let allowed = all()
+            let permissions = Permissions::parse(&[text]).expect("a valid permission");
+            let allowed = all_permissions()
                 .into_iter()
-                .filter(|permission| permissions.include(*permission));
+                .filter(|permission| permissions.allows(*permission));
             let allowed: Vec<_> = allowed.map(|permission| permission.to_string()).collect();
-            assert_eq!(allowed, expected, "{word}");
+            assert_eq!(allowed, expected, "{text}");
         }
-        let some = |word, access| {
-            let permissions = Permissions::parse(&[word]).expect("a right");
-            permissions.include(Permission::AnyQueue(access))
+        let allows_any_queue = |text, access| {
+            let permissions = Permissions::parse(&[text]).expect("a valid permission");
+            permissions.allows(Permission::AnyQueue(access))
         };
-        assert!(some("read:mail*", Access::Read) && some("admin:mail", Access::Read));
-        assert!(!some("read", Access::Consume) && !some("backup", Access::Read));
-        let admin = Permissions::parse(&["admin"]).expect("a right");
         assert!(
-            all()
-                .into_iter()
-                .all(|permission| admin.include(permission))
+            allows_any_queue("read:mail*", Access::Read)
+                && allows_any_queue("admin:mail", Access::Read)
         );
-        let queues = Permissions::parse(&["admin:*"]).expect("a right");
-        let others = all()
+        assert!(
+            !allows_any_queue("read", Access::Consume) && !allows_any_queue("backup", Access::Read)
+        );
+        let admin = Permissions::parse(&["admin"]).expect("a valid permission");
+        assert!(
+            all_permissions()
+                .into_iter()
+                .all(|permission| admin.allows(permission))
+        );
+        let queues = Permissions::parse(&["admin:*"]).expect("a valid permission");
+        let others = all_permissions()
             .into_iter()
-            .filter(|permission| !queues.include(*permission));
+            .filter(|permission| !queues.allows(*permission));
         assert_eq!(
             others.collect::<Vec<_>>(),
             [Permission::Cluster, Permission::Backup]
@@ -216,8 +225,8 @@ mod tests {
             "consume:mail-*",
             "admin:x",
         ];
-        let read = Permissions::parse(&permissions).expect("rights");
-        assert_eq!(read.names(), permissions);
+        let parsed = Permissions::parse(&permissions).expect("valid permissions");
+        assert_eq!(parsed.names(), permissions);
         assert_eq!(
             Permissions::parse(&["read"]),
             Permissions::parse(&["read:*"])
@@ -226,7 +235,7 @@ mod tests {
 
     #[test]
     fn an_invalid_permission_is_named() {
-        for word in [
+        for text in [
             "",
             "reed",
             "admin:",
@@ -236,9 +245,9 @@ mod tests {
             "read:ma*il",
             "Admin",
         ] {
-            let found = Permissions::parse(&["read", word]).expect_err(word);
+            let found = Permissions::parse(&["read", text]).expect_err(text);
             assert!(
-                found.starts_with(&format!("invalid permission {word:?}")),
+                found.starts_with(&format!("invalid permission {text:?}")),
                 "{found}"
             );
         }

@@ -21,12 +21,12 @@ const TTL: Duration = Duration::from_secs(1);
 const STALE_TTL: Duration = Duration::from_secs(600);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// For this long after a failed lookup, requests do not wait for the next one.
-const UNREACHABLE_FOR: Duration = Duration::from_secs(5);
+const BACKGROUND_REFRESH_FOR: Duration = Duration::from_secs(5);
 
 /// Recently used tokens by ID. Only existing tokens are cached, which bounds its size.
 #[derive(Clone, Default)]
 pub(crate) struct TokenCache {
-    tokens: Arc<Mutex<HashMap<String, Cached>>>,
+    tokens: Arc<Mutex<HashMap<String, CachedToken>>>,
     contact: LastContact,
 }
 
@@ -46,23 +46,24 @@ impl LastContact {
 }
 
 #[derive(Clone)]
-struct Cached {
+struct CachedToken {
     entry: String,
     /// When the last successful lookup began.
-    confirmed: Instant,
+    confirmed_at: Instant,
     /// When the last lookup ended, if it failed.
-    failed: Option<Instant>,
+    failed_at: Option<Instant>,
     /// Held during a lookup, so that concurrent requests share it.
     lookup: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Cached {
+impl CachedToken {
     fn is_fresh(&self) -> bool {
-        self.confirmed.elapsed() < TTL
+        self.confirmed_at.elapsed() < TTL
     }
 
     fn failed_within(&self, limit: Duration) -> bool {
-        self.failed.is_some_and(|failed| failed.elapsed() < limit)
+        self.failed_at
+            .is_some_and(|failed| failed.elapsed() < limit)
     }
 }
 
@@ -79,8 +80,8 @@ impl TokenCache {
         local: &LocalQueues,
         id: &str,
     ) -> Result<Option<String>, Problem> {
-        let is_here = || local.routing().is_none_or(|(home, _)| home == TOKEN_GROUP);
-        if is_here() {
+        let is_token_group = || local.routing().is_none_or(|(home, _)| home == TOKEN_GROUP);
+        if is_token_group() {
             let entry = find_entry(local, id).await?;
             // A node without its majority misses revocations, but can still forward requests to other groups.
             if entry.is_some()
@@ -92,7 +93,7 @@ impl TokenCache {
                 return Err(Problem::new(Code::NotServing, detail));
             }
             // A new node may only now have learned that there are other groups.
-            if entry.is_some() || is_here() {
+            if entry.is_some() || is_token_group() {
                 return Ok(entry);
             }
         }
@@ -110,43 +111,45 @@ impl TokenCache {
         if cached.is_fresh() || cached.failed_within(TTL) {
             return Ok(Some(cached.entry));
         }
-        if cached.failed_within(UNREACHABLE_FOR) {
+        if cached.failed_within(BACKGROUND_REFRESH_FOR) {
             if let Ok(lookup) = cached.lookup.try_lock_owned() {
                 let (tokens, local, id) = (self.clone(), local.clone(), id.to_owned());
                 tokio::spawn(async move { drop((tokens.refresh(&local, &id).await, lookup)) });
             }
             return Ok(Some(cached.entry));
         }
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let _lookup = cached.lookup.lock().await;
         // Measured from this request's arrival, so that all waiters can share a lookup that takes longer than the TTL.
         match self.usable(id) {
-            Some(cached) if cached.confirmed + TTL > asked || cached.failed_within(TTL) => {
+            Some(cached)
+                if cached.confirmed_at + TTL > requested_at || cached.failed_within(TTL) =>
+            {
                 Ok(Some(cached.entry))
             }
             _ => self.refresh(local, id).await,
         }
     }
 
-    fn usable(&self, id: &str) -> Option<Cached> {
+    fn usable(&self, id: &str) -> Option<CachedToken> {
         let cached = self.tokens.lock().get(id).cloned();
-        cached.filter(|cached| cached.confirmed.elapsed() < STALE_TTL)
+        cached.filter(|cached| cached.confirmed_at.elapsed() < STALE_TTL)
     }
 
     async fn refresh(&self, local: &LocalQueues, id: &str) -> Result<Option<String>, Problem> {
-        let began = Instant::now();
+        let started = Instant::now();
         let fetched = fetch(local, id).await;
         let mut tokens = self.tokens.lock();
         match fetched {
             Ok(Some(entry)) => {
                 let lookup = tokens.remove(id).map(|cached| cached.lookup);
                 if lookup.is_none() {
-                    tokens.retain(|_, cached| cached.confirmed.elapsed() < STALE_TTL);
+                    tokens.retain(|_, cached| cached.confirmed_at.elapsed() < STALE_TTL);
                 }
-                let cached = Cached {
+                let cached = CachedToken {
                     entry: entry.clone(),
-                    confirmed: began,
-                    failed: None,
+                    confirmed_at: started,
+                    failed_at: None,
                     lookup: lookup.unwrap_or_default(),
                 };
                 tokens.insert(id.to_owned(), cached);
@@ -159,14 +162,14 @@ impl TokenCache {
             Err(problem) => {
                 if tokens
                     .get(id)
-                    .is_some_and(|it| it.confirmed.elapsed() >= STALE_TTL)
+                    .is_some_and(|expired| expired.confirmed_at.elapsed() >= STALE_TTL)
                 {
                     tokens.remove(id);
                     // The workers that use this token cannot settle their messages here any more.
-                    local.node()?.core().report_incident();
+                    local.node()?.data_plane().report_incident();
                 }
                 let cached = tokens.get_mut(id).ok_or(problem)?;
-                cached.failed = Some(Instant::now());
+                cached.failed_at = Some(Instant::now());
                 Ok(Some(cached.entry.clone()))
             }
         }
@@ -186,17 +189,17 @@ async fn fetch(local: &LocalQueues, id: &str) -> Result<Option<String>, Problem>
         )
     };
     let result = async {
-        let response = local.node()?.members().forward(TOKEN_GROUP, request).await;
+        let response = local.node()?.cluster().forward(TOKEN_GROUP, request).await;
         let response = response.map_err(unavailable)?;
         if response.head().status != 200 {
-            return Err(unavailable(ForwardError::Unreached));
+            return Err(unavailable(ForwardError::Unreachable));
         }
         let body = response.body().await.unwrap_or_default();
         let entry = serde_json::from_slice::<TokenEntry>(&body);
         entry.map_err(|_| Problem::unexpected())
     };
     let result = timeout(FETCH_TIMEOUT, result).await;
-    let result = result.unwrap_or_else(|_| Err(unavailable(ForwardError::Unreached)));
+    let result = result.unwrap_or_else(|_| Err(unavailable(ForwardError::Unreachable)));
     result.map(|found| found.entry)
 }
 
@@ -227,10 +230,10 @@ mod tests {
         let (cache, now) = (TokenCache::default(), Instant::now());
         cache.tokens.lock().insert(
             "a".to_owned(),
-            Cached {
+            CachedToken {
                 entry: String::new(),
-                confirmed: now,
-                failed: None,
+                confirmed_at: now,
+                failed_at: None,
                 lookup: Arc::default(),
             },
         );

@@ -7,37 +7,37 @@ use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use toml::value::Datetime;
 use trellis_api::tokens::TokenKind;
-use trellis_tls::{Watched, hmac_sha256, is_same, sha256};
+use trellis_tls::{Reloadable, constant_time_eq, hmac_sha256, sha256};
 
 use super::permissions::Permissions;
 
 /// A file of tokens that is reloaded when it changes.
 #[derive(Clone, Debug)]
-pub struct AccessFile(Watched<Tokens>);
+pub struct AccessFile(Reloadable<Tokens>);
 
 /// Tokens by ID.
-type Tokens = HashMap<String, Arc<Entry>>;
+type Tokens = HashMap<String, Arc<TokenRecord>>;
 
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct TokenRecord {
     pub name: String,
-    pub rights: Permissions,
+    pub permissions: Permissions,
     /// The hash of the secret or, for an access key, of the key ID.
     sha256: [u8; 32],
     /// Only an access key has it.
     sqs_salt: Option<[u8; 32]>,
-    until: Option<Timestamp>,
+    expires_at: Option<Timestamp>,
 }
 
-impl Entry {
+impl TokenRecord {
     /// A token that another node has verified. No secret matches it.
-    pub(super) fn verified(name: String, rights: Permissions) -> Self {
+    pub(super) fn verified(name: String, permissions: Permissions) -> Self {
         Self {
             name,
-            rights,
+            permissions,
             sha256: [0; 32],
             sqs_salt: None,
-            until: None,
+            expires_at: None,
         }
     }
 
@@ -78,9 +78,11 @@ struct FileEntry {
 impl AccessFile {
     /// Opens and watches the file.
     pub fn open(path: PathBuf) -> Result<Self, String> {
-        let shown = path.display().to_string();
-        let read = move |files: &[Vec<u8>]| parse(&files[0]).map_err(|why| format!("{shown}{why}"));
-        Watched::new("access file", vec![path], read).map(Self)
+        let display_path = path.display().to_string();
+        let read = move |files: &[Vec<u8>]| {
+            parse(&files[0]).map_err(|reason| format!("{display_path}{reason}"))
+        };
+        Reloadable::new("access file", vec![path], read).map(Self)
     }
 
     /// Validates the contents of a file. The error is meant to follow the file's name.
@@ -89,18 +91,18 @@ impl AccessFile {
     }
 
     /// Verifies `Authorization: Bearer trl_ID_SECRET`.
-    pub(super) fn bearer(&self, headers: &HeaderMap) -> Result<Arc<Entry>, TokenError> {
+    pub(super) fn bearer(&self, headers: &HeaderMap) -> Result<Arc<TokenRecord>, TokenError> {
         find(&self.0.get(), bearer(headers)?, Timestamp::now())
     }
 
     /// Looks up an access key.
-    pub(super) fn access_key(&self, key_id: &str) -> Result<Arc<Entry>, TokenError> {
+    pub(super) fn access_key(&self, key_id: &str) -> Result<Arc<TokenRecord>, TokenError> {
         find_key(&self.0.get(), key_id)
     }
 }
 
 /// Looks up an access key in a single entry.
-pub(super) fn access_key_in(entry: &str, key_id: &str) -> Result<Arc<Entry>, TokenError> {
+pub(super) fn access_key_in(entry: &str, key_id: &str) -> Result<Arc<TokenRecord>, TokenError> {
     find_key(
         &parse(entry.as_bytes()).map_err(|_| TokenError::Invalid)?,
         key_id,
@@ -116,7 +118,7 @@ pub(super) fn token_id_of_key(key_id: &str) -> Option<String> {
     )
 }
 
-fn find_key(tokens: &Tokens, key_id: &str) -> Result<Arc<Entry>, TokenError> {
+fn find_key(tokens: &Tokens, key_id: &str) -> Result<Arc<TokenRecord>, TokenError> {
     let id = token_id_of_key(key_id).ok_or(TokenError::Invalid)?;
     let entry = tokens.get(&id).filter(|entry| entry.sqs_salt.is_some());
     verify(entry, key_id, Timestamp::now())
@@ -141,12 +143,12 @@ pub(super) fn bearer(headers: &HeaderMap) -> Result<&str, TokenError> {
 }
 
 /// Verifies a request's token against a single entry.
-pub(super) fn bearer_in(entry: &str, headers: &HeaderMap) -> Result<Arc<Entry>, TokenError> {
+pub(super) fn bearer_in(entry: &str, headers: &HeaderMap) -> Result<Arc<TokenRecord>, TokenError> {
     let tokens = parse(entry.as_bytes()).map_err(|_| TokenError::Invalid)?;
     find(&tokens, bearer(headers)?, Timestamp::now())
 }
 
-fn find(tokens: &Tokens, token: &str, now: Timestamp) -> Result<Arc<Entry>, TokenError> {
+fn find(tokens: &Tokens, token: &str, now: Timestamp) -> Result<Arc<TokenRecord>, TokenError> {
     let parts = token
         .strip_prefix("trl_")
         .and_then(|rest| rest.split_once('_'));
@@ -160,17 +162,17 @@ fn find(tokens: &Tokens, token: &str, now: Timestamp) -> Result<Arc<Entry>, Toke
 }
 
 fn verify(
-    entry: Option<&Arc<Entry>>,
+    entry: Option<&Arc<TokenRecord>>,
     presented: &str,
     now: Timestamp,
-) -> Result<Arc<Entry>, TokenError> {
+) -> Result<Arc<TokenRecord>, TokenError> {
     let hash = sha256(presented.as_bytes());
     // An unknown ID must take as long as a wrong secret.
     let expected = entry.map_or([0; 32], |entry| entry.sha256);
     let entry = entry
-        .filter(|_| is_same(&hash, &expected))
+        .filter(|_| constant_time_eq(&hash, &expected))
         .ok_or(TokenError::Invalid)?;
-    if entry.until.is_some_and(|until| until <= now) {
+    if entry.expires_at.is_some_and(|until| until <= now) {
         return Err(TokenError::Expired);
     }
     Ok(Arc::clone(entry))
@@ -192,15 +194,15 @@ fn parse(bytes: &[u8]) -> Result<Tokens, String> {
     let mut tokens = Tokens::new();
     for token in contents.token {
         let named = format!(", token {:?}: ", token.name);
-        let invalid = |why: &str| format!("{named}{why}");
+        let invalid = |reason: &str| format!("{named}{reason}");
         let until = token.until.map(|until| {
-            let why = format!(
+            let reason = format!(
                 "invalid until {until}; expected a time with a zone, such as 2030-01-31T00:00:00Z"
             );
-            parse_expiry(&until).ok_or_else(|| invalid(&why))
+            parse_expiry(&until).ok_or_else(|| invalid(&reason))
         });
-        let entry = Entry {
-            rights: Permissions::parse(&token.rights).map_err(|why| invalid(&why))?,
+        let entry = TokenRecord {
+            permissions: Permissions::parse(&token.rights).map_err(|reason| invalid(&reason))?,
             sha256: from_hex(&token.sha256)
                 .ok_or_else(|| invalid("sha256 must have 64 hexadecimal digits"))?,
             sqs_salt: (token.sqs_salt.as_deref())
@@ -209,7 +211,7 @@ fn parse(bytes: &[u8]) -> Result<Tokens, String> {
                         .ok_or_else(|| invalid("sqs_salt must have 64 hexadecimal digits"))
                 })
                 .transpose()?,
-            until: until.transpose()?,
+            expires_at: until.transpose()?,
             name: token.name,
         };
         if tokens.insert(token.id, Arc::new(entry)).is_some() {
@@ -247,18 +249,18 @@ pub struct GeneratedToken {
 
 impl GeneratedToken {
     /// Generates a token that expires after `days`, if given.
-    pub fn new(name: &str, rights: &[String], days: Option<u32>) -> Result<Self, String> {
-        Self::of_kind(TokenKind::Bearer, name, rights, days)
+    pub fn new(name: &str, permissions: &[String], days: Option<u32>) -> Result<Self, String> {
+        Self::of_kind(TokenKind::Bearer, name, permissions, days)
     }
 
     /// As [`Self::new`], for a token of any kind.
     pub fn of_kind(
         kind: TokenKind,
         name: &str,
-        rights: &[String],
+        permissions: &[String],
         days: Option<u32>,
     ) -> Result<Self, String> {
-        Permissions::parse(rights)?;
+        Permissions::parse(permissions)?;
         if name.is_empty() || name.len() > 100 || name.chars().any(char::is_control) {
             return Err(format!(
                 "invalid name {name:?}; expected 1 to 100 bytes of printable text"
@@ -272,14 +274,14 @@ impl GeneratedToken {
         let digits = hex::encode(random);
         let hash = hex::encode(sha256(access_key_id.as_ref().unwrap_or(&digits).as_bytes()));
         let quoted = |text: &str| toml::Value::from(text).to_string();
-        let rights = rights
+        let permissions = permissions
             .iter()
             .map(|right| quoted(right))
             .collect::<Vec<_>>()
             .join(", ");
         let name = quoted(name);
         let mut entry = format!(
-            "[[token]]\nid = \"{id}\"\nname = {name}\nrights = [{rights}]\nsha256 = \"{hash}\"\n"
+            "[[token]]\nid = \"{id}\"\nname = {name}\nrights = [{permissions}]\nsha256 = \"{hash}\"\n"
         );
         let secret = match &access_key_id {
             Some(key_id) => {
@@ -326,8 +328,8 @@ mod tests {
     use super::*;
     use crate::auth::permissions::Permission;
 
-    fn token(name: &str, rights: &str, days: Option<u32>) -> GeneratedToken {
-        GeneratedToken::new(name, &[rights.to_owned()], days).expect("a token")
+    fn token(name: &str, permissions: &str, days: Option<u32>) -> GeneratedToken {
+        GeneratedToken::new(name, &[permissions.to_owned()], days).expect("a token")
     }
 
     #[test]
@@ -342,11 +344,12 @@ mod tests {
         let found = find(&tokens, &ann.secret, now).expect("Ann");
         assert_eq!(found.name, "ann");
         assert!(
-            found.rights.include(Permission::Backup) && !found.rights.include(Permission::Cluster)
+            found.permissions.allows(Permission::Backup)
+                && !found.permissions.allows(Permission::Cluster)
         );
         let later = now + SignedDuration::from_hours(72);
         assert_eq!(
-            find(&tokens, &ann.secret, later).expect_err("over"),
+            find(&tokens, &ann.secret, later).expect_err("an expired token"),
             TokenError::Expired
         );
         assert_eq!(
@@ -405,9 +408,9 @@ mod tests {
         assert!(
             changed("sha256", "until = 2030-01-31\nsha256").contains("expected a time with a zone")
         );
-        let twice = parse(format!("{good}{good}").as_bytes()).expect_err("one id");
+        let twice = parse(format!("{good}{good}").as_bytes()).expect_err("a duplicate ID");
         assert_eq!(twice, ", token \"ann\": another token has the same id");
         assert_eq!(parse(b"\xff").expect_err("bytes"), " is not valid UTF-8");
-        assert!(parse(b"").expect("nobody yet").is_empty());
+        assert!(parse(b"").expect("an empty file is valid").is_empty());
     }
 }

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use trellis_api::{
     Code, Problem, Request,
-    fields::within,
+    fields::check_range,
     routes,
     tokens::{MadeToken, Token, TokenKind, Tokens},
 };
-use trellis_queue::managed::{DocumentKind, Refusal};
+use trellis_queue::managed::{DocumentKind, QueueError};
 
 use super::{permissions::Permissions, token_file::GeneratedToken};
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 
 /// A token's document. The field names are a stored format.
 #[derive(Debug, Serialize, Deserialize)]
-struct Stored {
+struct TokenDocument {
     name: String,
     rights: Vec<String>,
     days: Option<u32>,
@@ -32,7 +32,7 @@ struct Stored {
 pub(crate) async fn find_entry(local: &LocalQueues, id: &str) -> Result<Option<String>, Problem> {
     let read = |replica: &StateView<'_>| {
         let document = replica.machine.document(DocumentKind::Token, id)?;
-        serde_json::from_slice::<Stored>(&document.value).ok()
+        serde_json::from_slice::<TokenDocument>(&document.value).ok()
     };
     if let Some(stored) = local.read_local(read)? {
         return Ok(Some(stored.entry));
@@ -49,7 +49,7 @@ pub(crate) async fn list(
     let result = cx.local.read_linearizable(|replica| {
         let documents = replica.machine.documents(DocumentKind::Token);
         let tokens = documents.filter_map(|document| {
-            let stored: Stored = serde_json::from_slice(&document.value).ok()?;
+            let stored: TokenDocument = serde_json::from_slice(&document.value).ok()?;
             Some(Token {
                 id: document.name.clone(),
                 name: stored.name,
@@ -69,17 +69,17 @@ pub(crate) async fn create(
     request: Request<routes::CreateToken>,
 ) -> Result<MadeToken, Problem> {
     let Request { body, .. } = request;
-    let days = body.days.map(|days| within("days", days, 1..=36_500));
+    let days = body.days.map(|days| check_range("days", days, 1..=36_500));
     let days = days.transpose()?;
-    Permissions::parse(&body.rights).map_err(|why| Problem::contradiction("rights", &why))?;
+    Permissions::parse(&body.rights).map_err(|reason| Problem::contradiction("rights", &reason))?;
     let kind = body.kind.filter(|kind| *kind == TokenKind::Sqs);
     if kind.is_some() {
         cx.local.require_level_3("an SQS access key").await?;
     }
     let token = GeneratedToken::of_kind(kind.unwrap_or_default(), &body.name, &body.rights, days)
-        .map_err(|why| Problem::contradiction("name", &why))?;
+        .map_err(|reason| Problem::contradiction("name", &reason))?;
     let id = token.id;
-    let stored = Stored {
+    let stored = TokenDocument {
         name: body.name,
         rights: body.rights,
         days,
@@ -114,7 +114,7 @@ pub(crate) async fn delete(
         .ok_or_else(missing)?;
     match replace(cx.local, &id, version, None).await {
         Err(problem) if problem.code() == Code::Conflict => Err(missing()),
-        done => done.inspect(|()| tracing::info!(id, by = ?cx.caller, "token revoked")),
+        result => result.inspect(|()| tracing::info!(id, by = ?cx.caller, "token revoked")),
     }
 }
 
@@ -129,7 +129,7 @@ async fn replace(
         .await;
     result.map_err(|problem| match problem.code() {
         // Clients cannot see the version of a token, so the message must not name one.
-        Code::Conflict => Refusal::Conflict(0).into(),
+        Code::Conflict => QueueError::Conflict(0).into(),
         _ => problem,
     })
 }
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn the_stored_format_is_unchanged() {
         let json = r#"{"name":"ann","rights":["read"],"days":2,"entry":"[[token]]"}"#;
-        let stored: Stored = serde_json::from_str(json).expect("a token");
+        let stored: TokenDocument = serde_json::from_str(json).expect("a token");
         assert_eq!(serde_json::to_string(&stored).expect("JSON"), json);
     }
 }

@@ -9,9 +9,10 @@ use trellis_node::StoredRecord;
 use trellis_queue::{
     TubeId,
     managed::{
-        ArchiveView, Attempt,
+        Attempt,
         AttemptOutcome::{Disconnected, Failed, Rejected, TimedOut},
-        Death, Exit, ExitReason, MessageView, Phase, Reason, Record,
+        DeadLetterInfo, DeadLetterReason, ExitReason, HistoryRecord, HistoryView, MessageExit,
+        MessageView, Phase,
     },
 };
 use trellis_types::{Seconds, Timestamp, TubeName};
@@ -19,22 +20,28 @@ use trellis_types::{Seconds, Timestamp, TubeName};
 use crate::{calendar::Calendar, messages::render};
 
 /// A finished message in the form that filters take. Its phase has no meaning.
-pub(super) fn view(queue: &TubeName, record: &Record, exit: &Exit) -> MessageView {
+pub(super) fn message_view(
+    queue: &TubeName,
+    record: &HistoryRecord,
+    exit: &MessageExit,
+) -> MessageView {
     // A failure and the death that it causes share a record.
-    let may_have_died = matches!(exit.reason, ExitReason::Dropped | ExitReason::Moved(_));
+    let may_be_dead_letter = matches!(exit.reason, ExitReason::Dropped | ExitReason::Moved(_));
     let reason = match record.attempt.as_ref().map(|attempt| attempt.outcome) {
-        Some(Rejected) => Some(Reason::Rejected),
-        Some(Failed | TimedOut | Disconnected) => Some(Reason::Retries),
+        Some(Rejected) => Some(DeadLetterReason::Rejected),
+        Some(Failed | TimedOut | Disconnected) => Some(DeadLetterReason::RetriesExhausted),
         _ => None,
     };
-    let death = reason.filter(|_| may_have_died).map(|reason| Death {
-        queue: queue.clone(),
-        tube: TubeId(0),
-        reason,
-        at: record.at,
-        failures: exit.failures,
-        attempt: exit.attempts,
-    });
+    let dead_letter = reason
+        .filter(|_| may_be_dead_letter)
+        .map(|reason| DeadLetterInfo {
+            queue: queue.clone(),
+            tube: TubeId(0),
+            reason,
+            at: record.at,
+            failures: exit.failures,
+            attempt: exit.attempts,
+        });
     MessageView {
         job: record.job,
         queue: queue.clone(),
@@ -43,7 +50,7 @@ pub(super) fn view(queue: &TubeName, record: &Record, exit: &Exit) -> MessageVie
         until: None,
         holder: None,
         worker: None,
-        since: None,
+        reserved_at: None,
         priority: exit.priority,
         timeout: Seconds(0),
         attempt: exit.attempts,
@@ -51,7 +58,7 @@ pub(super) fn view(queue: &TubeName, record: &Record, exit: &Exit) -> MessageVie
         error: exit.error.clone(),
         key: exit.key.clone(),
         labels: exit.labels.clone(),
-        death,
+        dead_letter,
         body_bytes: exit.body_bytes,
         trailer_bytes: exit.trailer_bytes,
         first_delivered: None,
@@ -65,19 +72,19 @@ pub(super) fn message(
     encoding: Option<Encoding>,
     now: Timestamp,
 ) -> Option<Message> {
-    let (record, left) = (&stored.record, stored.record.exit.as_ref()?);
+    let (record, stored_exit) = (&stored.record, stored.record.exit.as_ref()?);
     let mut message = Message {
         state: None,
         finished: exit(queue, record, now),
-        ..render::message(&view(queue, record, left), None, now)
+        ..render::message(&message_view(queue, record, stored_exit), None, now)
     };
-    if let Some(encoding) = encoding.filter(|_| left.keeps_body) {
+    if let Some(encoding) = encoding.filter(|_| stored_exit.keeps_body) {
         message.set_content(&stored.body, &stored.trailer, encoding);
     }
     Some(message)
 }
 
-pub(super) fn exit(queue: &TubeName, record: &Record, now: Timestamp) -> Option<exit::Exit> {
+pub(super) fn exit(queue: &TubeName, record: &HistoryRecord, now: Timestamp) -> Option<exit::Exit> {
     let exit = record.exit.as_ref()?;
     let (outcome, moved_to) = match &exit.reason {
         ExitReason::Done => (ExitOutcome::Done, None),
@@ -88,7 +95,7 @@ pub(super) fn exit(queue: &TubeName, record: &Record, now: Timestamp) -> Option<
     };
     Some(exit::Exit {
         queue: queue.to_string(),
-        at: Calendar::at(now).text(record.at),
+        at: Calendar::at(now).format(record.at),
         outcome,
         attempts: exit.attempts,
         moved_to,
@@ -105,7 +112,7 @@ pub(super) fn attempt(
     history::Attempt {
         number: attempt.number,
         queue: queue.to_string(),
-        started_at: Calendar::at(now).text(attempt.started),
+        started_at: Calendar::at(now).format(attempt.started),
         duration_ms: ended.ms_since(attempt.started),
         outcome: attempt.outcome.into(),
         worker: attempt.worker.as_deref().map(Into::into),
@@ -114,9 +121,9 @@ pub(super) fn attempt(
     }
 }
 
-pub(super) fn coverage(queue: &TubeName, archive: Option<ArchiveView>, now: Timestamp) -> Coverage {
-    let since = archive.map(|archive| Calendar::at(now).text(archive.complete_since));
-    let suspended = archive.is_some_and(|archive| archive.is_suspended);
+pub(super) fn coverage(queue: &TubeName, history: Option<HistoryView>, now: Timestamp) -> Coverage {
+    let since = history.map(|history| Calendar::at(now).format(history.complete_since));
+    let suspended = history.is_some_and(|history| history.is_suspended);
     let summary = match &since {
         None => format!(
             "{queue} keeps no history, so finished messages cannot be found; `trellis queues set {queue} --history 24h` enables it"
@@ -130,7 +137,7 @@ pub(super) fn coverage(queue: &TubeName, archive: Option<ArchiveView>, now: Time
     };
     Coverage {
         complete_since: since,
-        bytes: archive.map_or(0, |archive| archive.bytes),
+        bytes: history.map_or(0, |history| history.bytes),
         suspended,
         summary,
     }

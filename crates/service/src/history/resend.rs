@@ -8,8 +8,8 @@ use trellis_api::{
     routes,
     send::SentMessages,
 };
-use trellis_node::{ArchiveReader, StoredRecord};
-use trellis_queue::managed::{Message, Order, Segment, Send};
+use trellis_node::{MessageHistory, StoredRecord};
+use trellis_queue::managed::{HistorySegment, Message, QueuePosition, SendCommand};
 use trellis_types::JobId;
 
 use super::{
@@ -20,14 +20,14 @@ use crate::{context::Context, idempotency::request_id, local::StateView, message
 
 pub(crate) async fn resend(
     cx: &Context<'_>,
-    request: Request<routes::ResendMessage>,
+    idempotency_key: Request<routes::ResendMessage>,
 ) -> Result<SentMessages, Problem> {
-    let (queue, id) = request.path;
+    let (queue, id) = idempotency_key.path;
     let job = parse_id("id", &id)?;
     let id = message_id(job);
-    let request = request_id(cx, "resend", id.as_bytes())?;
+    let idempotency_key = request_id(cx, "resend", id.as_bytes())?;
     let name = queue.clone();
-    let look = move |replica: &StateView<'_>| {
+    let read_state = move |replica: &StateView<'_>| {
         let (machine, id) = (replica.machine, message_id(job));
         if machine.queue(&name, replica.now).is_none() {
             return Err(Problem::no_queue(name.as_str()));
@@ -39,16 +39,17 @@ pub(crate) async fn resend(
             let detail = format!("{id} has not finished; see `trellis queues show {id}`");
             return Err(Problem::new(Code::NotKept, detail));
         }
-        let coverage = coverage(&name, machine.archive(&name), replica.now);
-        Ok((machine.segments_of(&name), coverage.summary))
+        let coverage = coverage(&name, machine.history(&name), replica.now);
+        Ok((machine.history_segments(&name), coverage.summary))
     };
-    let read = move |state: Result<(Vec<_>, String), Problem>, reader: &ArchiveReader| match state {
+    let read = move |state: Result<(Vec<_>, String), Problem>, reader: &MessageHistory| match state
+    {
         Ok((segments, coverage)) => Ok(Ok((last_exit(reader, &segments, job)?, coverage))),
         Err(problem) => Ok(Err(problem)),
     };
-    let (stored, coverage) = cx.local.read_history(look, read).await??;
+    let (stored, coverage) = cx.local.read_history(read_state, read).await??;
     let Some((exit, body)) =
-        stored.and_then(|it| Some((it.record.exit?, [it.body, it.trailer].concat())))
+        stored.and_then(|found| Some((found.record.exit?, [found.body, found.trailer].concat())))
     else {
         let detail = format!("{id} is not in the history of {queue}: {coverage}");
         return Err(Problem::new(Code::NotKept, detail));
@@ -63,18 +64,18 @@ pub(crate) async fn resend(
         body: body.into(),
         priority: exit.priority,
         delay_ms: 0,
-        order: Order::Own,
+        position: QueuePosition::Default,
         key: exit.key,
         labels: exit.labels,
         dedup: None,
         imported: None,
         trailer_bytes: exit.trailer_bytes,
-        in_turn: false,
+        keeps_key_order: false,
         ttr: Some(exit.ttr).filter(|ttr| ttr.0 > 0),
     };
-    let send = Send {
+    let send = SendCommand {
         tube: queue.clone(),
-        request,
+        idempotency_key,
         messages: vec![message],
     };
     respond(cx.local, &queue, &cx.local.execute(send).await?)
@@ -82,14 +83,18 @@ pub(crate) async fn resend(
 
 /// The record with which a message last left the queue of these segments.
 pub(super) fn last_exit(
-    reader: &ArchiveReader,
-    segments: &[(u64, Segment)],
+    reader: &MessageHistory,
+    segments: &[(u64, HistorySegment)],
     job: JobId,
 ) -> io::Result<Option<StoredRecord>> {
     let mut found = None;
-    for (number, _) in segments.iter().rev().filter(|(_, it)| it.covers(job)) {
+    for (number, _) in segments
+        .iter()
+        .rev()
+        .filter(|(_, candidate)| candidate.covers(job))
+    {
         reader.scan_message(*number, job, &mut |stored| {
-            found = Some(stored).filter(|it| it.record.exit.is_some());
+            found = Some(stored).filter(|candidate| candidate.record.exit.is_some());
             found.is_none()
         })?;
         if found.is_some() {

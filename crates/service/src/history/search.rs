@@ -10,8 +10,8 @@ use trellis_api::{
     routes,
     search::PAGE_SIZE_MAX,
 };
-use trellis_node::{ArchiveReader, Owed, RecordId, StoredRecord, Term};
-use trellis_queue::managed::{MessageView, Segment};
+use trellis_node::{IndexTerm, MessageHistory, PinnedBody, RecordId, StoredRecord};
+use trellis_queue::managed::{HistorySegment, MessageView};
 use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::{render, resend::last_exit};
@@ -22,7 +22,7 @@ use crate::{
         self,
         browse::SHORT_BODY_BYTES_MAX,
         render::read_content,
-        search::{EXAMINED_MAX, Position, search as search_state},
+        search::{EXAMINED_MAX, SearchPosition, search as search_state},
     },
 };
 
@@ -42,14 +42,14 @@ const BODY_READ_BYTES: usize = 4 * 1024;
 
 /// Where a search continues. It is valid on any node, and after history was deleted.
 #[derive(Clone, Copy, Debug)]
-enum Cursor {
+enum SearchCursor {
     /// With an index into [`STATES`].
-    Live(usize, Position),
+    Live(usize, SearchPosition),
     /// In this segment, or at the start of the next older one.
     History(u64, RecordId),
 }
 
-const HISTORY_START: Cursor = Cursor::History(u64::MAX, RecordId::FIRST);
+const HISTORY_START: SearchCursor = SearchCursor::History(u64::MAX, RecordId::FIRST);
 
 struct Search {
     local: LocalQueues,
@@ -64,9 +64,9 @@ struct Page {
     messages: Vec<Message>,
     limit: usize,
     examined: usize,
-    without_body: usize,
+    skipped_without_body: usize,
     bytes: usize,
-    next: Option<Cursor>,
+    next: Option<SearchCursor>,
 }
 
 impl Page {
@@ -78,16 +78,16 @@ impl Page {
 
     /// A message that changes its state during the search is found twice; the later state counts.
     fn add(&mut self, message: Message) {
-        self.messages.retain(|known| known.id != message.id);
+        self.messages.retain(|existing| existing.id != message.id);
         self.messages.push(message);
     }
 }
 
 /// Live messages that match, unless their bodies do not.
 struct Candidates {
-    messages: Vec<(Message, Owed)>,
+    messages: Vec<(Message, PinnedBody)>,
     examined: usize,
-    next: Cursor,
+    next: SearchCursor,
 }
 
 pub(crate) async fn search(
@@ -102,9 +102,9 @@ pub(crate) async fn search(
         messages: Vec::new(),
         limit: query.list.limit.unwrap_or(PAGE_SIZE_MAX),
         examined: 0,
-        without_body: 0,
+        skipped_without_body: 0,
         bytes: 0,
-        next: cursor.or(Some(Cursor::Live(0, Position::default()))),
+        next: cursor.or(Some(SearchCursor::Live(0, SearchPosition::default()))),
     };
     let local = cx.local.clone();
     let search = Arc::new(Search {
@@ -113,22 +113,25 @@ pub(crate) async fn search(
         queue,
         query,
     });
-    while let Some(Cursor::Live(state, position)) = page.next.filter(|_| !page.is_full()) {
+    while let Some(SearchCursor::Live(state, position)) = page.next.filter(|_| !page.is_full()) {
         search.add_live(&mut page, state, position).await?;
     }
-    if let Some(Cursor::History(segment, from)) = page.next {
+    if let Some(SearchCursor::History(segment, from)) = page.next {
         if search.query.list.state.is_some() {
             page.next = None;
         } else if !page.is_full() {
-            let (looking, reading) = (search.clone(), search.clone());
-            let look = move |replica: &StateView<'_>| {
-                (replica.machine.segments_of(&looking.queue), replica.now)
+            let (for_state, for_history) = (search.clone(), search.clone());
+            let read_state = move |replica: &StateView<'_>| {
+                (
+                    replica.machine.history_segments(&for_state.queue),
+                    replica.now,
+                )
             };
-            let read = move |(segments, now): (Vec<_>, Timestamp), reader: &ArchiveReader| {
-                reading.add_finished(&mut page, reader, &segments, (segment, from), now)?;
+            let read = move |(segments, now): (Vec<_>, Timestamp), reader: &MessageHistory| {
+                for_history.add_finished(&mut page, reader, &segments, (segment, from), now)?;
                 Ok(page)
             };
-            page = cx.local.read_history(look, read).await?;
+            page = cx.local.read_history(read_state, read).await?;
         }
     }
     // Read last, so that it includes the segments that were deleted during the search.
@@ -137,7 +140,7 @@ pub(crate) async fn search(
         replica.machine.tube_id(queue)?;
         Some(render::coverage(
             queue,
-            replica.machine.archive(queue),
+            replica.machine.history(queue),
             replica.now,
         ))
     })?;
@@ -145,7 +148,7 @@ pub(crate) async fn search(
         messages: page.messages,
         next: page.next.map(|next| next.to_string()),
         examined: page.examined,
-        without_body: page.without_body,
+        without_body: page.skipped_without_body,
         history: history.ok_or_else(|| Problem::no_queue(queue.as_str()))?,
     })
 }
@@ -160,7 +163,7 @@ impl Search {
         self: &Arc<Self>,
         page: &mut Page,
         state: usize,
-        position: Position,
+        position: SearchPosition,
     ) -> Result<(), Problem> {
         let (search, limit) = (self.clone(), page.limit - page.messages.len());
         let read =
@@ -191,14 +194,14 @@ impl Search {
         &self,
         replica: &StateView<'_>,
         first_state: usize,
-        mut position: Position,
+        mut position: SearchPosition,
         limit: usize,
     ) -> Option<Candidates> {
         let (machine, queue, now) = (replica.machine, &self.queue, replica.now);
         machine.tube_id(queue)?;
         let max_retries = machine
             .settings(queue)
-            .and_then(|(it, _)| it.policy.max_retries);
+            .and_then(|(config, _)| config.policy.max_retries);
         let matches = |view: &MessageView| self.query.list.filter.matches(view, now);
         let state_of = |view: &MessageView| match view.queue == *queue {
             true => view.phase.into(),
@@ -218,7 +221,7 @@ impl Search {
                 views.extend(found.messages);
                 examined += found.examined;
                 if let Some(position) = found.next {
-                    next = Cursor::Live(index, position);
+                    next = SearchCursor::Live(index, position);
                     break;
                 }
             }
@@ -241,20 +244,22 @@ impl Search {
     fn add_finished(
         &self,
         page: &mut Page,
-        reader: &ArchiveReader,
-        segments: &[(u64, Segment)],
+        reader: &MessageHistory,
+        segments: &[(u64, HistorySegment)],
         start: (u64, RecordId),
         now: Timestamp,
     ) -> io::Result<()> {
         let filter = &self.query.list.filter;
         // A label is usually more selective than a key.
         let label = filter.labels.first_key_value();
-        let term = label.map(|(name, value)| Term::label(name, value));
-        let term = term.or(filter.key.as_deref().map(Term::key));
+        let term = label.map(|(name, value)| IndexTerm::label(name, value));
+        let term = term.or(filter.key.as_deref().map(IndexTerm::key));
         page.next = None;
         if let Some(job) = self.query.id {
             let found = last_exit(reader, segments, job)?;
-            return found.map_or(Ok(()), |it| self.examine(page, reader, segments, &it, now));
+            return found.map_or(Ok(()), |stored_exit| {
+                self.examine(page, reader, segments, &stored_exit, now)
+            });
         }
         for &(number, _) in segments
             .iter()
@@ -270,7 +275,7 @@ impl Search {
             reader.scan(number, term, from, &mut |stored| {
                 if page.is_full() {
                     let (job, position) = (stored.record.job, stored.position);
-                    page.next = Some(Cursor::History(number, RecordId { job, position }));
+                    page.next = Some(SearchCursor::History(number, RecordId { job, position }));
                     return false;
                 }
                 // Each index entry costs a seek.
@@ -289,8 +294,8 @@ impl Search {
     fn examine(
         &self,
         page: &mut Page,
-        reader: &ArchiveReader,
-        segments: &[(u64, Segment)],
+        reader: &MessageHistory,
+        segments: &[(u64, HistorySegment)],
         stored: &StoredRecord,
         now: Timestamp,
     ) -> io::Result<()> {
@@ -300,11 +305,11 @@ impl Search {
         let Some(exit) = &record.exit else {
             return Ok(());
         };
-        let is_unknown = !exit.keeps_body && self.query.text.is_some();
-        if !(is_unknown || self.matches_body(&stored.body))
+        let is_body_missing = !exit.keeps_body && self.query.text.is_some();
+        if !(is_body_missing || self.matches_body(&stored.body))
             || !list
                 .filter
-                .matches(&render::view(&self.queue, record, exit), now)
+                .matches(&render::message_view(&self.queue, record, exit), now)
         {
             return Ok(());
         }
@@ -318,13 +323,14 @@ impl Search {
                 return Ok(());
             }
             page.bytes += BODY_READ_BYTES;
-            if last_exit(reader, segments, record.job)?.is_some_and(|it| it.rank() > stored.rank())
+            if last_exit(reader, segments, record.job)?
+                .is_some_and(|latest| latest.sort_key() > stored.sort_key())
             {
                 return Ok(());
             }
         }
-        if is_unknown {
-            page.without_body += 1;
+        if is_body_missing {
+            page.skipped_without_body += 1;
             return Ok(());
         }
         let encoding = (exit.body_bytes <= SHORT_BODY_BYTES_MAX).then_some(list.encoding);
@@ -335,7 +341,7 @@ impl Search {
     }
 }
 
-impl fmt::Display for Cursor {
+impl fmt::Display for SearchCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Live(state, position) => write!(f, "{state}-{position}"),
@@ -344,7 +350,7 @@ impl fmt::Display for Cursor {
     }
 }
 
-impl FromStr for Cursor {
+impl FromStr for SearchCursor {
     type Err = Problem;
 
     fn from_str(text: &str) -> Result<Self, Problem> {

@@ -11,7 +11,7 @@ use trellis_api::{
     routes,
     tokens::Access,
 };
-use trellis_node::{ArchiveReader, Owed, StoredRecord};
+use trellis_node::{MessageHistory, PinnedBody, StoredRecord};
 use trellis_queue::{Machine, managed::MessageView};
 use trellis_types::{JobId, Timestamp, TubeName, limits};
 
@@ -27,9 +27,9 @@ use crate::{
 const RECORDS_MAX: usize = 1_000;
 
 /// What the state machine has on a message.
-struct State {
+struct TimelineState {
     was_assigned: bool,
-    live: Option<(MessageView, Owed)>,
+    live: Option<(MessageView, PinnedBody)>,
     max_retries: Option<u32>,
     segments: Vec<(TubeName, u64)>,
     now: Timestamp,
@@ -41,17 +41,19 @@ pub(crate) async fn show(
 ) -> Result<Reply<Timeline>, Problem> {
     let (job, encoding) = (parse_id("id", &request.path)?, request.query.encoding);
     let (id, caller) = (message_id(job), cx.caller.clone());
-    let look = move |replica: &StateView<'_>| read_state(replica, &caller, job);
-    let read = move |mut state: State, reader: &ArchiveReader| {
+    let read_live = move |replica: &StateView<'_>| read_state(replica, &caller, job);
+    let read = move |mut state: TimelineState, reader: &MessageHistory| {
         let records = read_records(reader, job, std::mem::take(&mut state.segments))?;
         Ok((state, records))
     };
-    let (state, records) = cx.local.read_history(look, read).await?;
+    let (state, records) = cx.local.read_history(read_live, read).await?;
     if !state.was_assigned {
         return Err(never_assigned(&id));
     }
     let now = state.now;
-    let last_exit = records.iter().rfind(|(_, it)| it.record.exit.is_some());
+    let last_exit = records
+        .iter()
+        .rfind(|(_, entry)| entry.record.exit.is_some());
     let (queue, body_bytes) = match (&state.live, last_exit) {
         (Some((view, _)), _) => (view.queue.as_str(), view.body_bytes as usize),
         (None, Some((queue, stored))) => (queue.as_str(), stored.body.len() + stored.trailer.len()),
@@ -66,7 +68,9 @@ pub(crate) async fn show(
             message.set_content(&body, &trailer, encoding);
             Some(message)
         }
-        None => last_exit.and_then(|(queue, it)| render::message(queue, it, Some(encoding), now)),
+        None => {
+            last_exit.and_then(|(queue, entry)| render::message(queue, entry, Some(encoding), now))
+        }
     };
     let message = message.map(|message| Message { queue, ..message });
     let mut attempts: Vec<_> = records
@@ -82,36 +86,41 @@ pub(crate) async fn show(
         .collect();
     attempts.sort_by_key(|attempt| attempt.number);
     let exits = records.iter();
-    let exits = exits.filter_map(|(queue, it)| render::exit(queue, &it.record, now));
-    let ended = message.as_ref().map_or(0, |message| {
+    let exits = exits.filter_map(|(queue, entry)| render::exit(queue, &entry.record, now));
+    let ended_attempts = message.as_ref().map_or(0, |message| {
         let is_running = message.state == Some(MessageState::InFlight);
         message.attempt.saturating_sub(is_running.into())
     });
-    let ended = ended.max(attempts.last().map_or(0, |attempt| attempt.number));
+    let ended_attempts = ended_attempts.max(attempts.last().map_or(0, |attempt| attempt.number));
     let (status, summary) = summarize(&id, message.as_ref(), cx.caller);
     let timeline = Timeline {
         id,
         status,
         summary,
         message,
-        missing_attempts: ended.saturating_sub(attempts.len() as u32),
+        missing_attempts: ended_attempts.saturating_sub(attempts.len() as u32),
         attempts,
         exits: exits.collect(),
     };
     Ok(Reply::from(timeline).with_permit(permit))
 }
 
-fn read_state(replica: &StateView<'_>, caller: &Caller, job: JobId) -> State {
+fn read_state(replica: &StateView<'_>, caller: &Caller, job: JobId) -> TimelineState {
     let machine = replica.machine;
     let may_read = |queue: &TubeName| caller.may(Permission::Queue(Access::Read, queue.as_str()));
     let live = machine.message(job).filter(|message| {
-        let source = message.death.as_ref().map(|death| &death.queue);
+        let source = message
+            .dead_letter
+            .as_ref()
+            .map(|dead_letter| &dead_letter.queue);
         may_read(&message.queue) || source.is_some_and(may_read)
     });
-    let settings = live.as_ref().and_then(|it| machine.settings(&it.queue));
+    let settings = live
+        .as_ref()
+        .and_then(|live_message| machine.settings(&live_message.queue));
     let mut segments = machine.segments_covering(job);
     segments.retain(|(queue, _)| may_read(queue));
-    State {
+    TimelineState {
         was_assigned: was_assigned(machine, job),
         max_retries: settings.and_then(|(queue, _)| queue.policy.max_retries),
         live: live.map(|message| {
@@ -125,13 +134,13 @@ fn read_state(replica: &StateView<'_>, caller: &Caller, job: JobId) -> State {
 
 /// Whether a message can have had this ID. The ID of another group gets here only if that group was removed.
 pub(super) fn was_assigned(machine: &Machine, job: JobId) -> bool {
-    let is_given_out = match job.group() == machine.group() {
-        true => job.0 < machine.before().job,
+    let is_in_range = match job.group() == machine.group() {
+        true => job.0 < machine.cutoff().next_job,
         false => machine
             .routing()
             .is_some_and(|table| table.group(job.group()).is_some()),
     };
-    is_given_out && job.0 & limits::JOB_ID_MAX != 0
+    is_in_range && job.0 & limits::JOB_ID_MAX != 0
 }
 
 pub(super) fn never_assigned(id: &str) -> Problem {
@@ -143,7 +152,7 @@ pub(super) fn never_assigned(id: &str) -> Problem {
 
 /// The latest records of a message, oldest first. Only the last exit keeps its body.
 fn read_records(
-    reader: &ArchiveReader,
+    reader: &MessageHistory,
     job: JobId,
     mut segments: Vec<(TubeName, u64)>,
 ) -> io::Result<Vec<(TubeName, StoredRecord)>> {
@@ -152,7 +161,7 @@ fn read_records(
         let record = &stored.record;
         let deliveries = record.attempt.as_ref().map(|attempt| attempt.number);
         let deliveries = deliveries.or(record.exit.as_ref().map(|exit| exit.attempts));
-        (record.at, deliveries, stored.is_final(), stored.rank())
+        (record.at, deliveries, stored.is_final(), stored.sort_key())
     };
     segments.sort_by_key(|(_, number)| Reverse(*number));
     let mut records: Vec<(TubeName, StoredRecord)> = Vec::new();
@@ -167,7 +176,7 @@ fn read_records(
         records.truncate(RECORDS_MAX);
         let exits = records
             .iter_mut()
-            .filter(|(_, it)| it.record.exit.is_some());
+            .filter(|(_, candidate)| candidate.record.exit.is_some());
         exits
             .skip(1)
             .for_each(|(_, older)| older.body = Default::default());
@@ -207,7 +216,7 @@ fn summarize(id: &str, message: Option<&Message>, caller: &Caller) -> (TimelineS
         };
         return (TimelineStatus::Live, format!("{id} is {state} in {queue}"));
     };
-    let what = match outcome {
+    let verb = match outcome {
         ExitOutcome::Done => "was acknowledged in",
         ExitOutcome::Dropped => "failed and was dropped from",
         ExitOutcome::Expired => "expired in",
@@ -220,6 +229,6 @@ fn summarize(id: &str, message: Option<&Message>, caller: &Caller) -> (TimelineS
     };
     (
         TimelineStatus::Finished,
-        format!("{id} {what} {queue} at {at}"),
+        format!("{id} {verb} {queue} at {at}"),
     )
 }

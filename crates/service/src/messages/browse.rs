@@ -7,13 +7,13 @@ use trellis_api::{
     routes,
     search::{MessageQuery, PAGE_SIZE_MAX},
 };
-use trellis_node::Owed;
+use trellis_node::PinnedBody;
 use trellis_queue::managed::MessageView;
 use trellis_types::{Timestamp, TubeName};
 
 use super::{
     render::{self, read_content},
-    search::{EXAMINED_MAX, Found, Position, search},
+    search::{EXAMINED_MAX, SearchPage, SearchPosition, search},
 };
 use crate::{
     context::{Context, Reply},
@@ -28,17 +28,17 @@ pub(crate) async fn list(
     request: Request<routes::ListMessages>,
 ) -> Result<Messages, Problem> {
     let state = request.query.state.unwrap_or(MessageState::Ready);
-    page(cx.local, request.path, state, request.query).await
+    list_page(cx.local, request.path, state, request.query).await
 }
 
 pub(crate) async fn dead_letters(
     cx: &Context<'_>,
     request: Request<routes::ListDeadLetters>,
 ) -> Result<Messages, Problem> {
-    page(cx.local, request.path, MessageState::Dead, request.query.0).await
+    list_page(cx.local, request.path, MessageState::Dead, request.query.0).await
 }
 
-async fn page(
+async fn list_page(
     local: &LocalQueues,
     queue: TubeName,
     state: MessageState,
@@ -52,9 +52,9 @@ async fn page(
         .unwrap_or_default();
     let name = queue.clone();
     let result = local.read_linearizable(move |replica| {
-        let wanted = |view: &MessageView| query.filter.matches(view, replica.now);
+        let matches = |view: &MessageView| query.filter.matches(view, replica.now);
         let bounds = (query.limit.unwrap_or(PAGE_SIZE_MAX), EXAMINED_MAX);
-        let found = search(replica, &queue, state, position, bounds, wanted)?;
+        let found = search(replica, &queue, state, position, bounds, matches)?;
         Some(Page {
             encoding: query.encoding,
             ..Page::new(replica, &queue, found, state == MessageState::Dead)
@@ -71,8 +71,8 @@ async fn page(
 
 /// Messages whose bodies have not been loaded yet.
 pub(crate) struct Page {
-    messages: Vec<(MessageView, Option<Owed>)>,
-    next: Option<Position>,
+    messages: Vec<(MessageView, Option<PinnedBody>)>,
+    next: Option<SearchPosition>,
     examined: usize,
     max_retries: Option<u32>,
     is_dead: bool,
@@ -85,7 +85,7 @@ impl Page {
     pub(crate) fn new(
         replica: &StateView<'_>,
         queue: &TubeName,
-        found: Found,
+        found: SearchPage,
         is_dead: bool,
     ) -> Self {
         let view = replica.machine.queue(queue, replica.now);

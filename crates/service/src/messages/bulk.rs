@@ -12,7 +12,7 @@ use trellis_api::{
     fields::{parse_id, parse_queue},
     routes,
 };
-use trellis_queue::managed::{Act, Action, Before, Phase, Refusal};
+use trellis_queue::managed::{BulkCommand, BulkOperation, Cutoff, Phase, QueueError};
 use trellis_types::{JobId, TubeName, limits};
 
 use super::selections::Selection;
@@ -23,10 +23,10 @@ use crate::{
 };
 
 /// The most messages that one request changes, and how long it searches for them.
-const CHANGED_MAX: u64 = 10_000;
+const CHANGED_PER_REQUEST_MAX: u64 = 10_000;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most messages that one read collects.
-const PAGE: usize = 1_000;
+const PAGE_MESSAGES: usize = 1_000;
 /// An unfinished action pauses for as long as its command took, up to this limit, so that other clients make progress.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
@@ -39,13 +39,13 @@ pub(crate) async fn act(
     } = request;
     let action = parse_action(&body)?;
     match &action {
-        Action::Move(to) => {
+        BulkOperation::Move(to) => {
             cx.caller.check_send(to.as_str())?;
             check_same_group(cx.local, &queue, "to", to)?;
         }
         // A redrive can reach any queue. Callers with fewer permissions can use `retry`.
-        Action::Redrive => cx.caller.check_send("*")?,
-        Action::Delete { .. } | Action::Retry => {}
+        BulkOperation::Redrive => cx.caller.check_send("*")?,
+        BulkOperation::Delete { .. } | BulkOperation::Retry => {}
     }
     let mut selection = match (&body.selection, &body.ids, body.all) {
         (Some(text), None, false) => Selection::parse(cx.local, text, &queue)?,
@@ -70,15 +70,15 @@ pub(crate) async fn act(
             return Err(Problem::new(Code::SelectionNeeded, detail).with_field("selection"));
         }
     };
-    let done = act_on_selection(cx.local, &mut selection, &action, CHANGED_MAX).await?;
+    let done = act_on_selection(cx.local, &mut selection, &action, CHANGED_PER_REQUEST_MAX).await?;
     Ok(Progress {
         done,
-        left: selection.left(),
-        selection: Some(selection.text()),
+        left: selection.remaining(),
+        selection: Some(selection.to_token()),
     })
 }
 
-fn parse_action(body: &bulk::Action) -> Result<Action, Problem> {
+fn parse_action(body: &bulk::Action) -> Result<BulkOperation, Problem> {
     let to = match (&body.to, body.action) {
         (Some(name), Verb::Move) => Some(parse_queue("to", name)?),
         (None, Verb::Move) => {
@@ -95,12 +95,12 @@ fn parse_action(body: &bulk::Action) -> Result<Action, Problem> {
         return Err(Problem::contradiction("in_flight", detail));
     }
     Ok(match (body.action, to) {
-        (_, Some(to)) => Action::Move(to),
-        (Verb::Delete, _) => Action::Delete {
-            held: body.in_flight,
+        (_, Some(to)) => BulkOperation::Move(to),
+        (Verb::Delete, _) => BulkOperation::Delete {
+            include_in_flight: body.in_flight,
         },
-        (Verb::Retry, _) => Action::Retry,
-        (Verb::Redrive | Verb::Move, None) => Action::Redrive,
+        (Verb::Retry, _) => BulkOperation::Retry,
+        (Verb::Redrive | Verb::Move, None) => BulkOperation::Redrive,
     })
 }
 
@@ -108,11 +108,11 @@ async fn act_on_ids(
     local: &LocalQueues,
     queue: &TubeName,
     ids: &[String],
-    action: Action,
+    action: BulkOperation,
 ) -> Result<u64, Problem> {
-    let (found, max) = (ids.len(), limits::ACTED_ON_MAX);
-    if found > max {
-        let detail = format!("the request has {found} messages; the limit is {max}");
+    let (count, max) = (ids.len(), limits::BULK_MESSAGES_MAX);
+    if count > max {
+        let detail = format!("the request has {count} messages; the limit is {max}");
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("ids"));
     }
     let jobs = ids.iter().map(|id| parse_id("ids", id));
@@ -120,11 +120,11 @@ async fn act_on_ids(
     let name = queue.clone();
     let read = move |replica: &StateView<'_>| {
         let exists = replica.machine.queue(&name, replica.now).is_some();
-        exists.then(|| replica.machine.before())
+        exists.then(|| replica.machine.cutoff())
     };
-    let before = local.read_linearizable(read).await?;
-    let before = before.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
-    execute(local, queue, jobs, None, before, &action).await
+    let cutoff = local.read_linearizable(read).await?;
+    let cutoff = cutoff.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
+    execute(local, queue, jobs, None, cutoff, &action).await
 }
 
 async fn execute(
@@ -132,28 +132,30 @@ async fn execute(
     queue: &TubeName,
     jobs: Vec<JobId>,
     phase: Option<Phase>,
-    before: Before,
-    action: &Action,
+    cutoff: Cutoff,
+    action: &BulkOperation,
 ) -> Result<u64, Problem> {
-    let act = Act {
+    let command = BulkCommand {
         tube: queue.clone(),
         jobs,
         phase,
-        before,
+        cutoff,
         action: action.clone(),
     };
     local
-        .execute(act)
+        .execute(command)
         .await
         .map(u64::from)
-        .map_err(|problem| explain(problem, action))
+        .map_err(|problem| blame_target_queue(problem, action))
 }
 
 /// Says that a refusal concerns the target queue.
-fn explain(problem: Problem, action: &Action) -> Problem {
+fn blame_target_queue(problem: Problem, action: &BulkOperation) -> Problem {
     match (problem.code(), action) {
-        (Code::QueueNotFound, Action::Move(to)) => Problem::no_queue(to.as_str()).with_field("to"),
-        (Code::QueueClosed, Action::Move(to)) => Problem::new(
+        (Code::QueueNotFound, BulkOperation::Move(to)) => {
+            Problem::no_queue(to.as_str()).with_field("to")
+        }
+        (Code::QueueClosed, BulkOperation::Move(to)) => Problem::new(
             Code::QueueClosed,
             format!("the target queue {to} is closed"),
         )
@@ -171,45 +173,54 @@ fn explain(problem: Problem, action: &Action) -> Problem {
 pub async fn act_on_selection(
     local: &LocalQueues,
     selection: &mut Selection,
-    action: &Action,
+    action: &BulkOperation,
     limit: u64,
 ) -> Result<u64, Problem> {
-    let in_flight = matches!(action, Action::Delete { held: true });
-    let is_delete = matches!(action, Action::Delete { .. });
+    let in_flight = matches!(
+        action,
+        BulkOperation::Delete {
+            include_in_flight: true
+        }
+    );
+    let is_delete = matches!(action, BulkOperation::Delete { .. });
     let original = selection.clone();
-    let begin = Instant::now();
+    let search_start = Instant::now();
     let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
-    let changed_max = limit.min(selection.allowance()) as usize;
-    while jobs.len() < changed_max && begin.elapsed() < SEARCH_TIMEOUT {
+    let changed_max = limit.min(selection.changes_allowed()) as usize;
+    while jobs.len() < changed_max && search_start.elapsed() < SEARCH_TIMEOUT {
         let capacity = changed_max - jobs.len();
         // A deletion searches again, so it can skip what does not fit; it also reads past what it has collected.
-        let max = if is_delete { PAGE } else { PAGE.min(capacity) };
-        match selection.next(local, max, in_flight).await? {
+        let max = if is_delete {
+            PAGE_MESSAGES
+        } else {
+            PAGE_MESSAGES.min(capacity)
+        };
+        match selection.next_page(local, max, in_flight).await? {
             Some(found) => {
-                let known = jobs.len();
+                let collected = jobs.len();
                 let found = found
                     .iter()
-                    .filter(|it| in_flight || it.phase != Phase::InFlight);
+                    .filter(|view| in_flight || view.phase != Phase::InFlight);
                 jobs.extend(
                     found
-                        .map(|it| it.job)
+                        .map(|view| view.job)
                         .filter(|job| seen.insert(*job))
                         .take(capacity),
                 );
-                selection.found(jobs.len() - known);
+                selection.record_found(jobs.len() - collected);
             }
             // A second search finds messages that changed their state during the first.
             None if is_delete && selection.search_again() => {}
             None => break,
         }
     }
-    if is_delete && selection.left() == 0 {
+    if is_delete && selection.remaining() == 0 {
         selection.search_again();
     }
     if jobs.is_empty() {
         return Ok(0);
     }
-    if !is_delete && original.is_at_start() && selection.left() > 0 {
+    if !is_delete && original.is_at_start() && selection.remaining() > 0 {
         check_targets(local, original, action).await?;
     }
     let start = Instant::now();
@@ -218,12 +229,12 @@ pub async fn act_on_selection(
         selection.queue(),
         jobs,
         selection.phase(),
-        selection.before(),
+        selection.cutoff(),
         action,
     )
     .await?;
-    selection.done(done);
-    if selection.left() > 0 {
+    selection.record_changed(done);
+    if selection.remaining() > 0 {
         sleep(start.elapsed().min(PAUSE_MAX)).await;
     }
     Ok(done)
@@ -233,18 +244,18 @@ pub async fn act_on_selection(
 async fn check_targets(
     local: &LocalQueues,
     mut selection: Selection,
-    action: &Action,
+    action: &BulkOperation,
 ) -> Result<(), Problem> {
     let mut added: BTreeMap<TubeName, (u64, u64)> = BTreeMap::new();
-    let begin = Instant::now();
-    while begin.elapsed() < SEARCH_TIMEOUT
-        && let Some(found) = selection.next(local, PAGE, false).await?
+    let start = Instant::now();
+    while start.elapsed() < SEARCH_TIMEOUT
+        && let Some(found) = selection.next_page(local, PAGE_MESSAGES, false).await?
     {
         for message in found {
             let target = match action {
-                Action::Move(to) => Some(to.clone()),
-                Action::Retry => Some(selection.queue().clone()),
-                _ => message.death.map(|death| death.queue),
+                BulkOperation::Move(to) => Some(to.clone()),
+                BulkOperation::Retry => Some(selection.queue().clone()),
+                _ => message.dead_letter.map(|dead_letter| dead_letter.queue),
             };
             if let Some(target) = target.filter(|target| *target != message.queue) {
                 let (messages, bytes) = added.entry(target).or_default();
@@ -255,11 +266,11 @@ async fn check_targets(
     }
     let overflows = local.read_local(|replica| {
         added.iter().any(|(to, (messages, bytes))| {
-            replica.machine.move_refusal(to, *messages, *bytes) == Some(Refusal::QueueFull)
+            replica.machine.move_error(to, *messages, *bytes) == Some(QueueError::QueueFull)
         })
     })?;
     match overflows {
-        true => Err(explain(Refusal::QueueFull.into(), action)),
+        true => Err(blame_target_queue(QueueError::QueueFull.into(), action)),
         false => Ok(()),
     }
 }
@@ -268,13 +279,18 @@ async fn check_targets(
 pub async fn purge_queue(
     local: &LocalQueues,
     queue: &TubeName,
-    held: bool,
+    include_in_flight: bool,
 ) -> Result<u64, Problem> {
     let mut selection = Selection::of_all(local, queue).await?;
     let mut done = 0;
-    while selection.left() > 0 {
-        done +=
-            act_on_selection(local, &mut selection, &Action::Delete { held }, CHANGED_MAX).await?;
+    while selection.remaining() > 0 {
+        done += act_on_selection(
+            local,
+            &mut selection,
+            &BulkOperation::Delete { include_in_flight },
+            CHANGED_PER_REQUEST_MAX,
+        )
+        .await?;
     }
     Ok(done)
 }
@@ -287,17 +303,19 @@ pub(crate) async fn delete_selected(
     let done = act_on_selection(
         local,
         &mut selection,
-        &Action::Delete { held: true },
-        CHANGED_MAX,
+        &BulkOperation::Delete {
+            include_in_flight: true,
+        },
+        CHANGED_PER_REQUEST_MAX,
     )
     .await?;
-    match selection.left() {
+    match selection.remaining() {
         0 => Ok(()),
         left => {
             let detail = format!(
                 "{done} messages were deleted and {left} remain: repeat this request with `selection`"
             );
-            Err(Problem::new(Code::NotEmpty, detail).with_selection(selection.text()))
+            Err(Problem::new(Code::NotEmpty, detail).with_selection(selection.to_token()))
         }
     }
 }

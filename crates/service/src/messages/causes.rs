@@ -12,15 +12,15 @@ use trellis_api::{
 };
 use trellis_queue::managed::MessageView;
 
-use super::search::{EXAMINED_MAX, Position, search};
+use super::search::{EXAMINED_MAX, SearchPosition, search};
 use crate::context::Context;
 
 /// The most messages that one read collects.
-const PAGE: usize = 1_000;
+const PAGE_MESSAGES: usize = 1_000;
 /// After this time, the counts are reported as lower bounds.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
-const COUNTED_MAX: usize = 5_000;
-const RETURNED_MAX: usize = 100;
+const CAUSES_COUNTED_MAX: usize = 5_000;
+const CAUSES_RETURNED_MAX: usize = 100;
 
 pub(crate) async fn list(
     cx: &Context<'_>,
@@ -30,7 +30,7 @@ pub(crate) async fn list(
         path: queue, query, ..
     } = request;
     let state = query.state.unwrap_or(MessageState::Dead);
-    let (mut tally, mut next) = (Tally::default(), Some(Position::default()));
+    let (mut counts, mut next) = (CauseCounts::default(), Some(SearchPosition::default()));
     let deadline = Instant::now() + COUNT_TIMEOUT;
     while let Some(position) = next.filter(|_| Instant::now() < deadline) {
         let name = queue.clone();
@@ -40,7 +40,7 @@ pub(crate) async fn list(
                 &name,
                 state,
                 position,
-                (PAGE, EXAMINED_MAX),
+                (PAGE_MESSAGES, EXAMINED_MAX),
                 |_| true,
             )
         });
@@ -50,26 +50,26 @@ pub(crate) async fn list(
         found
             .messages
             .into_iter()
-            .for_each(|message| tally.add(message));
+            .for_each(|message| counts.add(message));
         next = found.next;
     }
-    Ok(tally.finish(next.is_some()))
+    Ok(counts.finish(next.is_some()))
 }
 
 /// Counts in bounded memory: causes that first appear after [`COUNTED_MAX`] others are only part of the total.
 #[derive(Default)]
-struct Tally {
+struct CauseCounts {
     causes: BTreeMap<String, Cause>,
     total: u64,
 }
 
-impl Tally {
+impl CauseCounts {
     fn add(&mut self, message: MessageView) {
         self.total += 1;
         let cause = cause_of(&message.error);
-        if let Some(known) = self.causes.get_mut(&cause) {
-            known.count += 1;
-        } else if self.causes.len() < COUNTED_MAX {
+        if let Some(existing) = self.causes.get_mut(&cause) {
+            existing.count += 1;
+        } else if self.causes.len() < CAUSES_COUNTED_MAX {
             let first = Cause {
                 cause: cause.clone(),
                 count: 1,
@@ -83,7 +83,7 @@ impl Tally {
     fn finish(self, at_least: bool) -> Causes {
         let mut causes: Vec<_> = self.causes.into_values().collect();
         causes.sort_by_key(|cause| Reverse(cause.count));
-        causes.truncate(RETURNED_MAX);
+        causes.truncate(CAUSES_RETURNED_MAX);
         Causes {
             other: self.total - causes.iter().map(|cause| cause.count).sum::<u64>(),
             causes,

@@ -2,13 +2,15 @@
 
 use trellis_api::{
     Code, Problem, Request,
-    fields::{check_length, parse_queue, within},
+    fields::{check_length, check_range, parse_queue},
     import::{DeadLetterOrigin, IMPORTED_BYTES_MAX, IMPORTED_MESSAGE_BYTES_MAX, ImportedMessage},
     messages::DeathReason,
     routes,
     send::SentMessages,
 };
-use trellis_queue::managed::{self, Imported, ImportedDeath, Order, Reason};
+use trellis_queue::managed::{
+    self, DeadLetterReason, ImportedDeadLetter, ImportedState, QueuePosition,
+};
 use trellis_types::{Priority, Seconds, limits};
 
 use super::send::{check_labels, decode_body, respond};
@@ -21,16 +23,16 @@ const COUNT_MAX: u32 = i32::MAX as u32;
 
 pub(crate) async fn import(
     cx: &Context<'_>,
-    request: Request<routes::ImportMessages>,
+    idempotency_key: Request<routes::ImportMessages>,
 ) -> Result<SentMessages, Problem> {
     let Request {
         path: queue, body, ..
-    } = request;
-    let request = request_id(cx, "import", &cx.raw.body)?;
+    } = idempotency_key;
+    let idempotency_key = request_id(cx, "import", &cx.raw.body)?;
     let messages = body
         .messages
         .into_iter()
-        .map(|it| parse_message(it, cx.caller));
+        .map(|imported| parse_message(imported, cx.caller));
     let messages = messages.collect::<Result<Vec<_>, _>>()?;
     let bytes: usize = messages.iter().map(|message| message.body.len()).sum();
     let (count, max) = (messages.len(), limits::MESSAGES_PER_COMMAND_MAX);
@@ -58,9 +60,9 @@ pub(crate) async fn import(
     if messages.is_empty() {
         return respond(cx.local, &queue, &[]);
     }
-    let send = managed::Send {
+    let send = managed::SendCommand {
         tube: queue.clone(),
-        request,
+        idempotency_key,
         messages,
     };
     respond(cx.local, &queue, &cx.local.execute(send).await?)
@@ -71,7 +73,7 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
         check_length("key", key, 1..=limits::KEY_BYTES_MAX)?;
     }
     check_length("error", &message.error, 0..=limits::ERROR_BYTES_MAX)?;
-    let delay_ms = within("delay_ms", message.delay_ms.unwrap_or(0), 0..=TIME_MS_MAX)?;
+    let delay_ms = check_range("delay_ms", message.delay_ms.unwrap_or(0), 0..=TIME_MS_MAX)?;
     if message.buried && delay_ms > 0 {
         return Err(Problem::contradiction(
             "delay_ms",
@@ -80,16 +82,16 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
     }
     let timeout = message
         .timeout_s
-        .map(|timeout| within("timeout_s", timeout, 1..=u32::MAX));
-    let imported = Imported {
-        failures: within("failures", message.failures.unwrap_or(0), 0..=COUNT_MAX)?,
+        .map(|timeout| check_range("timeout_s", timeout, 1..=u32::MAX));
+    let imported = ImportedState {
+        failures: check_range("failures", message.failures.unwrap_or(0), 0..=COUNT_MAX)?,
         error: message.error,
-        attempts: within("attempt", message.attempt.unwrap_or(0), 0..=COUNT_MAX)?,
+        attempts: check_range("attempt", message.attempt.unwrap_or(0), 0..=COUNT_MAX)?,
         buried: message.buried,
         timeout: timeout.transpose()?.map(Seconds),
-        death: message
+        dead_letter: message
             .died
-            .map(|died| parse_origin(died, caller))
+            .map(|died| parse_dead_letter(died, caller))
             .transpose()?,
     };
     let mut body = Vec::from(decode_body(&message.body_base64)?);
@@ -97,7 +99,7 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
     if let Some((name, _)) = metadata
         .attributes
         .iter()
-        .find(|(_, it)| !it.is_decodable())
+        .find(|(_, attribute)| !attribute.is_decodable())
     {
         let detail = format!(
             "the attribute {name:?} must have the type String, Number or Binary, and a Binary value must be base64"
@@ -108,11 +110,11 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
     Ok(managed::Message {
         body: body.into(),
         trailer_bytes,
-        in_turn: false,
+        keeps_key_order: false,
         ttr: None,
         priority: Priority(message.priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT)),
         delay_ms,
-        order: Order::Own,
+        position: QueuePosition::Default,
         key: message.key,
         labels: check_labels(message.labels)?,
         dedup: None,
@@ -120,17 +122,28 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
     })
 }
 
-fn parse_origin(origin: DeadLetterOrigin, caller: &Caller) -> Result<ImportedDeath, Problem> {
-    let queue = parse_queue("died.queue", &origin.queue)?;
+fn parse_dead_letter(
+    dead_letter: DeadLetterOrigin,
+    caller: &Caller,
+) -> Result<ImportedDeadLetter, Problem> {
+    let queue = parse_queue("died.queue", &dead_letter.queue)?;
     // A later redrive delivers the message to that queue.
     caller.check_send(queue.as_str())?;
-    Ok(ImportedDeath {
+    Ok(ImportedDeadLetter {
         queue,
-        reason: match origin.reason {
-            DeathReason::Attempts => Reason::Retries,
-            DeathReason::Rejected => Reason::Rejected,
+        reason: match dead_letter.reason {
+            DeathReason::Attempts => DeadLetterReason::RetriesExhausted,
+            DeathReason::Rejected => DeadLetterReason::Rejected,
         },
-        age_ms: within("died.age_ms", origin.age_ms.unwrap_or(0), 0..=TIME_MS_MAX)?,
-        failures: within("died.failures", origin.failures.unwrap_or(0), 0..=COUNT_MAX)?,
+        age_ms: check_range(
+            "died.age_ms",
+            dead_letter.age_ms.unwrap_or(0),
+            0..=TIME_MS_MAX,
+        )?,
+        failures: check_range(
+            "died.failures",
+            dead_letter.failures.unwrap_or(0),
+            0..=COUNT_MAX,
+        )?,
     })
 }

@@ -1,9 +1,11 @@
 //! The rules of delivery that all kinds of workers share.
 
 use trellis_api::{Code, Problem, delivery::Lease, fields::LeaseId};
-use trellis_node::Delivered;
-use trellis_push::{Kind, Notes};
-use trellis_queue::managed::{End, Order, Settle, Settled, Settling};
+use trellis_node::DeliveredMessage;
+use trellis_push::{Annotations, DeliveryKind};
+use trellis_queue::managed::{
+    Disposition, QueuePosition, SettleCommand, SettleOutcome, Settlement,
+};
 use trellis_types::{TubeName, limits};
 
 use super::render::lease_id;
@@ -13,33 +15,35 @@ use crate::local::LocalQueues;
 pub async fn check_consumer(
     local: &LocalQueues,
     queue: &TubeName,
-    wanted: Kind,
+    worker_kind: DeliveryKind,
 ) -> Result<(), Problem> {
-    if check_applied_consumer(local, queue, wanted).is_ok() {
+    if check_applied_consumer(local, queue, worker_kind).is_ok() {
         return Ok(());
     }
     // The client may have just removed the consumer through another node.
     local.catch_up().await?;
-    check_applied_consumer(local, queue, wanted)
+    check_applied_consumer(local, queue, worker_kind)
 }
 
 fn check_applied_consumer(
     local: &LocalQueues,
     queue: &TubeName,
-    wanted: Kind,
+    worker_kind: DeliveryKind,
 ) -> Result<(), Problem> {
     let kind = local.read_local(|replica| {
-        let notes = replica.machine.notes(queue);
-        notes
-            .filter(|notes| !notes.is_empty())
-            .map_or(Kind::Pull, |notes| Notes::consumer_kind(notes))
+        let annotations = replica.machine.annotations(queue);
+        annotations
+            .filter(|annotations| !annotations.is_empty())
+            .map_or(DeliveryKind::Pull, |annotations| {
+                Annotations::consumer_kind(annotations)
+            })
     })?;
     let reason = match kind {
-        _ if kind == wanted => return Ok(()),
-        Kind::Pull => return Ok(()),
-        Kind::Url => "the queue's messages are delivered as webhooks",
-        Kind::Function => "the queue's messages are delivered to workers of /v1/work",
-        Kind::Unknown => "the queue's consumer type requires a newer release",
+        _ if kind == worker_kind => return Ok(()),
+        DeliveryKind::Pull => return Ok(()),
+        DeliveryKind::Url => "the queue's messages are delivered as webhooks",
+        DeliveryKind::Function => "the queue's messages are delivered to workers of /v1/work",
+        DeliveryKind::Unknown => "the queue's consumer type requires a newer release",
     };
     let detail = format!("{reason}; DELETE /v1/queues/{queue}/consumer enables pulls");
     Err(Problem::new(Code::NotPull, detail))
@@ -49,23 +53,23 @@ fn check_applied_consumer(
 pub async fn recheck_consumer(
     local: &LocalQueues,
     queue: &TubeName,
-    delivered: &[Delivered],
+    delivered: &[DeliveredMessage],
 ) -> Result<(), Problem> {
-    let new: Vec<_> = delivered
+    let new_leases: Vec<_> = delivered
         .iter()
-        .filter(|it| !it.replayed)
+        .filter(|message| !message.replayed)
         .map(lease_of)
         .collect();
-    if !new.is_empty()
-        && let Err(problem) = check_applied_consumer(local, queue, Kind::Pull)
+    if !new_leases.is_empty()
+        && let Err(problem) = check_applied_consumer(local, queue, DeliveryKind::Pull)
     {
-        release(local, queue, new).await;
+        release(local, queue, new_leases).await;
         return Err(problem);
     }
     Ok(())
 }
 
-pub(crate) fn lease_of(delivered: &Delivered) -> LeaseId {
+pub(crate) fn lease_of(delivered: &DeliveredMessage) -> LeaseId {
     lease_id(&delivered.message)
 }
 
@@ -73,19 +77,19 @@ pub(crate) fn lease_of(delivered: &Delivered) -> LeaseId {
 pub async fn settle(
     local: &LocalQueues,
     queue: &TubeName,
-    outcomes: Vec<(LeaseId, End)>,
-) -> Result<Vec<Settled>, Problem> {
+    outcomes: Vec<(LeaseId, Disposition)>,
+) -> Result<Vec<SettleOutcome>, Problem> {
     let items = outcomes
         .into_iter()
-        .map(|(LeaseId { job, attempt }, end)| Settling {
+        .map(|(LeaseId { job, attempt }, disposition)| Settlement {
             job,
             attempt,
-            end,
+            disposition,
             response: None,
         })
         .collect();
     local
-        .execute(Settle {
+        .execute(SettleCommand {
             tube: queue.clone(),
             items,
         })
@@ -97,12 +101,12 @@ pub(crate) async fn release(local: &LocalQueues, queue: &TubeName, leases: Vec<L
     if leases.is_empty() {
         return;
     }
-    let end = End::Release {
+    let disposition = Disposition::Release {
         delay_ms: 0,
-        order: Order::Own,
+        position: QueuePosition::Default,
         priority: None,
     };
-    let items = leases.into_iter().map(|lease| (lease, end.clone()));
+    let items = leases.into_iter().map(|lease| (lease, disposition.clone()));
     if settle(local, queue, items.collect()).await.is_err() {
         local.report_incident(queue);
     }

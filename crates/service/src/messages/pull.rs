@@ -4,11 +4,11 @@ use bytes::Bytes;
 use trellis_api::{
     Problem, Request,
     delivery::{Lease, PulledMessages},
-    fields::within,
+    fields::check_range,
     routes,
 };
-use trellis_node::Delivered;
-use trellis_push::Kind;
+use trellis_node::DeliveredMessage;
+use trellis_push::DeliveryKind;
 use trellis_queue::{
     Protocol,
     managed::{self, MessageView, QueueView},
@@ -39,33 +39,36 @@ pub(crate) async fn pull(
         body,
         ..
     } = request;
-    check_consumer(cx.local, &queue, Kind::Pull).await?;
+    check_consumer(cx.local, &queue, DeliveryKind::Pull).await?;
     let limit = limits::MESSAGES_PER_COMMAND_MAX as u32;
-    let max = within("max", body.max.unwrap_or(1), 1..=limit)?;
+    let messages_max = check_range("max", body.max.unwrap_or(1), 1..=limit)?;
     let timeout = body.timeout_s;
     let timeout =
-        timeout.map(|timeout| within("timeout_s", timeout, 1..=limits::LEASE_SECONDS_MAX));
+        timeout.map(|timeout| check_range("timeout_s", timeout, 1..=limits::LEASE_SECONDS_MAX));
     let timeout = timeout.transpose()?;
-    let wait = within("wait_s", body.wait_s.unwrap_or(0), 0..=WAIT_SECONDS_MAX)?;
+    let wait = check_range("wait_s", body.wait_s.unwrap_or(0), 0..=WAIT_SECONDS_MAX)?;
     // The fingerprint omits the wait, which a retry may shorten. Its text is a stored format.
-    let content = format!("{max} {timeout:?}");
-    let pull = managed::Pull {
+    let content = format!("{messages_max} {timeout:?}");
+    let pull = managed::PullCommand {
         tube: queue.clone(),
-        max,
+        messages_max,
         bytes_max: cx.local.pulled_bytes_max(),
         timeout: timeout.map(Seconds),
         wait: Some(Seconds(wait)),
         lease: true,
-        only: None,
-        runs: false,
+        only_message: None,
+        consecutive: false,
         worker: Some(cx.caller.as_worker(Protocol::Http)),
-        request: request_id(cx, "pull", content.as_bytes())?,
+        idempotency_key: request_id(cx, "pull", content.as_bytes())?,
     };
-    let leased = lease(cx.local, cx.caller, pull).await?;
-    let max_retries = leased.queue.managed.and_then(|it| it.policy.max_retries);
-    let messages = leased.messages.iter().map(|it| {
-        let mut message = render::delivery(&it.view, max_retries, leased.now);
-        message.set_content(&it.body, &it.trailer, query.encoding);
+    let leased = pull_leases(cx.local, cx.caller, pull).await?;
+    let max_retries = leased
+        .queue
+        .managed
+        .and_then(|item| item.policy.max_retries);
+    let messages = leased.messages.iter().map(|item| {
+        let mut message = render::delivery(&item.view, max_retries, leased.now);
+        message.set_content(&item.body, &item.trailer, query.encoding);
         message
     });
     let response = PulledMessages {
@@ -75,17 +78,17 @@ pub(crate) async fn pull(
     };
     Ok(Reply::from(response)
         .with_permit(leased.permit)
-        .with_leases(leased.new))
+        .with_leases(leased.new_leases))
 }
 
 /// The result of a pull.
-pub struct Leased {
+pub struct PullResult {
     /// The messages, in order of delivery.
     pub messages: Vec<LeasedMessage>,
     /// Whether an earlier response to the same request had them.
     pub replayed: bool,
     /// Their leases, unless they are replayed.
-    pub new: NewLeases,
+    pub new_leases: NewLeases,
     /// The queue after the pull.
     pub queue: QueueView,
     /// The cluster time.
@@ -105,11 +108,11 @@ pub struct LeasedMessage {
 }
 
 /// Executes a pull of leases, and reads the bodies. The caller must have called [`check_consumer`].
-pub async fn lease(
+pub async fn pull_leases(
     local: &LocalQueues,
     caller: &Caller,
-    pull: managed::Pull,
-) -> Result<Leased, Problem> {
+    pull: managed::PullCommand,
+) -> Result<PullResult, Problem> {
     let _waiting = (pull.wait != Some(Seconds(0)))
         .then(|| local.reserve_wait(caller))
         .transpose()?;
@@ -117,18 +120,18 @@ pub async fn lease(
     let delivered = local.execute(pull).await?;
     recheck_consumer(local, &queue, &delivered).await?;
     let guard = LeaseGuard::new(local, &queue, !delivered.is_empty());
-    let leased = load(local, &queue, delivered).await;
+    let leased = load_bodies(local, &queue, delivered).await;
     if leased.is_ok() {
         guard.disarm();
     }
     leased
 }
 
-async fn load(
+async fn load_bodies(
     local: &LocalQueues,
     queue: &TubeName,
-    delivered: Vec<Delivered>,
-) -> Result<Leased, Problem> {
+    delivered: Vec<DeliveredMessage>,
+) -> Result<PullResult, Problem> {
     let read = |replica: &StateView<'_>| (replica.machine.queue(queue, replica.now), replica.now);
     let (view, now) = local.read_local(read)?;
     let view = view.filter(|view| view.managed.is_some());
@@ -137,22 +140,26 @@ async fn load(
 
     let bytes: usize = delivered
         .iter()
-        .map(|it| it.body.stored_bytes() as usize)
+        .map(|item| item.body.stored_bytes() as usize)
         .sum();
     let permit = match local.reserve_delivery_memory(queue, bytes).await {
         Ok(permit) => permit,
         Err(problem) => {
             // An earlier response may have delivered the replayed ones.
-            let new = delivered.iter().filter(|it| !it.replayed);
-            release(local, queue, new.map(lease_of).collect()).await;
+            let new_leases = delivered.iter().filter(|item| !item.replayed);
+            release(local, queue, new_leases.map(lease_of).collect()).await;
             return Err(problem);
         }
     };
-    let replayed = delivered.iter().any(|it| it.replayed);
-    let new = delivered.iter().filter(|it| !it.replayed);
-    let new = NewLeases(new.map(|it| Lease(lease_of(it).to_string())).collect());
+    let replayed = delivered.iter().any(|item| item.replayed);
+    let new_leases = delivered.iter().filter(|item| !item.replayed);
+    let new_leases = NewLeases(
+        new_leases
+            .map(|item| Lease(lease_of(item).to_string()))
+            .collect(),
+    );
     let mut messages = Vec::with_capacity(delivered.len());
-    for Delivered { message, body, .. } in delivered {
+    for DeliveredMessage { message, body, .. } in delivered {
         let (body, trailer) = read_content(body).await?;
         messages.push(LeasedMessage {
             view: message,
@@ -160,10 +167,10 @@ async fn load(
             trailer,
         });
     }
-    Ok(Leased {
+    Ok(PullResult {
         messages,
         replayed,
-        new,
+        new_leases,
         queue: view,
         now,
         permit,

@@ -6,7 +6,7 @@ use trellis_api::{
     fields::{LeaseId, message_id},
     messages::{Died, Holder, Message},
 };
-use trellis_node::{Owed, load_body};
+use trellis_node::{PinnedBody, load_body};
 use trellis_queue::managed::{MessageView, Phase};
 use trellis_types::{SessionId, Timestamp};
 
@@ -15,8 +15,8 @@ use crate::calendar::Calendar;
 /// A message without its body.
 pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, now: Timestamp) -> Message {
     let calendar = Calendar::at(now);
-    let left = view.until.map(|until| until.ms_since(now));
-    let is_held = view.phase == Phase::InFlight;
+    let remaining_ms = view.until.map(|until| until.ms_since(now));
+    let is_in_flight = view.phase == Phase::InFlight;
     Message {
         id: message_id(view.job),
         state: Some(view.phase.into()),
@@ -26,25 +26,25 @@ pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, now: Timesta
         failures_left: max_retries.map(|max| max.saturating_sub(view.failures)),
         error: view.error.clone(),
         priority: view.priority.0,
-        sent_at: calendar.text(view.created),
-        ready_in_ms: left.filter(|_| !is_held),
-        lease_ends_in_ms: left.filter(|_| is_held),
+        sent_at: calendar.format(view.created),
+        ready_in_ms: remaining_ms.filter(|_| !is_in_flight),
+        lease_ends_in_ms: remaining_ms.filter(|_| is_in_flight),
         key: view.key.clone(),
         labels: view.labels.iter().cloned().collect(),
-        died: view.death.as_ref().map(|death| Died {
-            queue: death.queue.to_string(),
-            reason: death.reason.into(),
-            at: calendar.text(death.at),
-            failures: death.failures,
+        died: view.dead_letter.as_ref().map(|dead_letter| Died {
+            queue: dead_letter.queue.to_string(),
+            reason: dead_letter.reason.into(),
+            at: calendar.format(dead_letter.at),
+            failures: dead_letter.failures,
         }),
         held_by: view
             .holder
-            .filter(|holder| holder.origin != SessionId::default().origin)
+            .filter(|holder| holder.incarnation != SessionId::default().incarnation)
             .map(|holder| Holder {
-                node: holder.origin.node.to_string(),
+                node: holder.incarnation.node.to_string(),
                 connection: holder.connection.0,
             }),
-        held_since: view.since.map(|since| calendar.text(since)),
+        held_since: view.reserved_at.map(|since| calendar.format(since)),
         worker: view.worker.as_deref().map(Into::into),
         ..Message::default()
     }
@@ -71,12 +71,12 @@ pub(crate) fn lease_id(view: &MessageView) -> LeaseId {
 }
 
 /// Returns a body, reading it from disk if necessary.
-pub async fn read_body(body: Owed) -> Result<Bytes, Problem> {
+pub async fn read_body(body: PinnedBody) -> Result<Bytes, Problem> {
     load_body(body).await.map_err(|_| Problem::unexpected())
 }
 
 /// As [`read_body`]. Returns the body and its trailer.
-pub(crate) async fn read_content(body: Owed) -> Result<(Bytes, Bytes), Problem> {
+pub(crate) async fn read_content(body: PinnedBody) -> Result<(Bytes, Bytes), Problem> {
     let length = body.bytes() as usize;
     let mut stored = read_body(body.without_trailer(0)).await?;
     let trailer = stored.split_off(length.min(stored.len()));

@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use trellis_api::{Problem, messages::MessageState};
-use trellis_queue::{Cursor, managed::MessageView};
+use trellis_queue::{MessageCursor, managed::MessageView};
 use trellis_types::TubeName;
 
 use crate::local::StateView;
@@ -15,16 +15,16 @@ pub(crate) const EXAMINED_MAX: usize = 10_000;
 /// The position of a search within one state. Dead messages are searched first in the queue, then in its dead-letter
 /// queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct SearchPosition {
     in_dead_letter_queue: bool,
-    cursor: Option<Cursor>,
+    cursor: Option<MessageCursor>,
 }
 
 /// One page of results.
-pub(crate) struct Found {
+pub(crate) struct SearchPage {
     pub(crate) messages: Vec<MessageView>,
     /// Where to continue; `None` at the end.
-    pub(crate) next: Option<Position>,
+    pub(crate) next: Option<SearchPosition>,
     pub(crate) examined: usize,
 }
 
@@ -33,23 +33,24 @@ pub(crate) fn search(
     replica: &StateView<'_>,
     queue: &TubeName,
     state: MessageState,
-    position: Position,
-    (limit, examine): (usize, usize),
+    position: SearchPosition,
+    (limit, examined_max): (usize, usize),
     matches: impl Fn(&MessageView) -> bool,
-) -> Option<Found> {
+) -> Option<SearchPage> {
     let machine = replica.machine;
-    let mut found = Found {
+    let mut found = SearchPage {
         messages: Vec::new(),
         next: None,
         examined: 0,
     };
     if !position.in_dead_letter_queue {
         let phase = state.into();
-        let list = machine.messages(queue, phase, position.cursor, limit, examine, &matches)?;
+        let list =
+            machine.messages(queue, phase, position.cursor, limit, examined_max, &matches)?;
         found.messages = list.messages;
         found.examined = list.examined;
         let cursor = list.next;
-        found.next = cursor.map(|_| Position {
+        found.next = cursor.map(|_| SearchPosition {
             in_dead_letter_queue: false,
             cursor,
         });
@@ -58,12 +59,12 @@ pub(crate) fn search(
         }
     }
     let cursor = position.cursor.filter(|_| position.in_dead_letter_queue);
-    let (limit, examine) = (limit - found.messages.len(), examine - found.examined);
-    if let Some(list) = machine.dead_letters(queue, cursor, limit, examine, &matches) {
+    let (limit, examined_max) = (limit - found.messages.len(), examined_max - found.examined);
+    if let Some(list) = machine.dead_letters(queue, cursor, limit, examined_max, &matches) {
         found.messages.extend(list.messages);
         found.examined += list.examined;
         let cursor = list.next;
-        found.next = cursor.map(|_| Position {
+        found.next = cursor.map(|_| SearchPosition {
             in_dead_letter_queue: true,
             cursor,
         });
@@ -76,43 +77,47 @@ pub(crate) fn search_keyed(
     replica: &StateView<'_>,
     queue: &TubeName,
     phase: Option<trellis_queue::managed::Phase>,
-    position: Position,
-    (limit, examine): (usize, usize),
+    position: SearchPosition,
+    (limit, examined_max): (usize, usize),
     matches: impl Fn(&MessageView) -> bool,
-) -> Option<Found> {
-    let list =
-        replica
-            .machine
-            .keyed_messages(queue, phase, position.cursor, limit, examine, matches)?;
-    let next = list.next.map(|cursor| Position {
+) -> Option<SearchPage> {
+    let list = replica.machine.keyed_messages(
+        queue,
+        phase,
+        position.cursor,
+        limit,
+        examined_max,
+        matches,
+    )?;
+    let next = list.next.map(|cursor| SearchPosition {
         in_dead_letter_queue: false,
         cursor: Some(cursor),
     });
-    Some(Found {
+    Some(SearchPage {
         messages: list.messages,
         next,
         examined: list.examined,
     })
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for SearchPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Cursor {
-            lane,
-            first,
-            second,
+        let MessageCursor {
+            message_group,
+            primary,
+            secondary,
             job,
         } = self.cursor.unwrap_or_default();
         let in_dead_letter_queue = u8::from(self.in_dead_letter_queue);
         let has_cursor = u8::from(self.cursor.is_some());
         write!(
             f,
-            "{in_dead_letter_queue}-{has_cursor}-{lane}-{first}-{second}-{job}"
+            "{in_dead_letter_queue}-{has_cursor}-{message_group}-{primary}-{secondary}-{job}"
         )
     }
 }
 
-impl FromStr for Position {
+impl FromStr for SearchPosition {
     type Err = Problem;
 
     fn from_str(text: &str) -> Result<Self, Problem> {
@@ -121,9 +126,9 @@ impl FromStr for Position {
         let [
             in_dead_letter_queue @ 0..=1,
             has_cursor @ 0..=1,
-            lane,
-            first,
-            second,
+            message_group,
+            primary,
+            secondary,
             job,
         ] = numbers[..]
         else {
@@ -131,10 +136,10 @@ impl FromStr for Position {
                 format!("invalid cursor {text:?}; expected the `next` value of the previous page");
             return Err(Problem::malformed("cursor", detail));
         };
-        let cursor = Cursor {
-            lane,
-            first,
-            second,
+        let cursor = MessageCursor {
+            message_group,
+            primary,
+            secondary,
             job,
         };
         Ok(Self {
@@ -144,13 +149,13 @@ impl FromStr for Position {
     }
 }
 
-impl Serialize for Position {
+impl Serialize for SearchPosition {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Position {
+impl<'de> Deserialize<'de> for SearchPosition {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         text.parse()
@@ -164,26 +169,29 @@ mod tests {
 
     #[test]
     fn a_position_survives_formatting() {
-        let cursor = Cursor {
-            lane: 1,
-            first: 2,
-            second: u64::MAX,
+        let cursor = MessageCursor {
+            message_group: 1,
+            primary: 2,
+            secondary: u64::MAX,
             job: 4,
         };
         for position in [
-            Position::default(),
-            Position {
+            SearchPosition::default(),
+            SearchPosition {
                 in_dead_letter_queue: true,
                 cursor: Some(cursor),
             },
         ] {
             assert_eq!(
-                position.to_string().parse::<Position>().expect("a place"),
+                position
+                    .to_string()
+                    .parse::<SearchPosition>()
+                    .expect("a valid position"),
                 position
             );
         }
-        for wrong in ["", "1", "2-0-0-0-0-0", "0-0-0-0-0-0-0", "0-0-0-0-0-x"] {
-            assert!(wrong.parse::<Position>().is_err(), "{wrong}");
+        for invalid in ["", "1", "2-0-0-0-0-0", "0-0-0-0-0-0-0", "0-0-0-0-0-x"] {
+            assert!(invalid.parse::<SearchPosition>().is_err(), "{invalid}");
         }
     }
 }

@@ -8,12 +8,12 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use trellis_api::{Code, Problem, Request, bulk, messages::MessageState, routes, search::Filter};
-use trellis_queue::managed::{Before, MessageView, Phase};
+use trellis_queue::managed::{Cutoff, MessageView, Phase};
 use trellis_types::{Timestamp, TubeName};
 
 use super::{
     browse::Page,
-    search::{EXAMINED_MAX, Found, Position, search, search_keyed},
+    search::{EXAMINED_MAX, SearchPage, SearchPosition, search, search_keyed},
 };
 use crate::{
     calendar::Calendar,
@@ -25,7 +25,7 @@ use crate::{
 const NEW_FILTER_PREFIX: &str = "3.";
 const LIFETIME_MS: u64 = 3_600_000;
 /// The number of messages returned as a sample.
-const SAMPLE: usize = 5;
+const SAMPLE_SIZE: usize = 5;
 /// After this time, the count is reported as a lower bound.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -47,7 +47,7 @@ pub(crate) async fn select(
     let mut counting = selection.clone();
     let mut is_complete = false;
     while start.elapsed() < COUNT_TIMEOUT {
-        let missing = SAMPLE.saturating_sub(sample.len());
+        let missing = SAMPLE_SIZE.saturating_sub(sample.len());
         let page = counting.scan(cx.local, EXAMINED_MAX, missing, false);
         let Some((found, count)) = page.await? else {
             is_complete = true;
@@ -62,7 +62,7 @@ pub(crate) async fn select(
         // The sample comes from earlier reads. Asking for the body of a message that is gone by now would look like
         // a damaged store and quarantine this node.
         sample.retain(|view| replica.machine.message(view.job).is_some());
-        let found = Found {
+        let found = SearchPage {
             messages: sample,
             next: None,
             examined: 0,
@@ -71,11 +71,11 @@ pub(crate) async fn select(
     });
     let (sample, now) = result.await?;
     Ok(bulk::Selection {
-        selection: selection.text(),
+        selection: selection.to_token(),
         count: selection.count,
         at_least: (!is_complete).then_some(true),
         sample: sample.render().await?,
-        expires_at: Calendar::at(now).text(selection.expires_at()),
+        expires_at: Calendar::at(now).format(selection.expires_at()),
     })
 }
 
@@ -93,7 +93,7 @@ pub struct Selection {
     count: u64,
     done: u64,
     /// The index of the state being searched, and the position in it.
-    search: (usize, Position),
+    search: (usize, SearchPosition),
     /// The number of messages found in the current pass.
     round: u64,
     /// The queue's count of arrivals when the selection was last found to include all its messages.
@@ -101,11 +101,11 @@ pub struct Selection {
     covered: Option<u64>,
     /// Keyed messages are found first and in all states at once, so that each key keeps its order across requests.
     #[serde(default)]
-    keyed: Progress,
+    keyed: SearchProgress,
     /// Without a `state`, delayed messages are searched before ready ones, so that one that becomes due between two
     /// reads is still found. This is not an order of `STATES`, because earlier releases interpret the index in `search`.
     #[serde(default)]
-    delayed: Progress,
+    delayed: SearchProgress,
     /// The version of the queue whose deletion this selection has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deleting: Option<u64>,
@@ -116,26 +116,26 @@ pub struct Selection {
 
 /// The progress of a search that precedes the search by state.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum Progress {
-    At(Position),
+enum SearchProgress {
+    At(SearchPosition),
     Finished,
 }
 
-impl Default for Progress {
+impl Default for SearchProgress {
     fn default() -> Self {
-        Self::At(Position::default())
+        Self::At(SearchPosition::default())
     }
 }
 
-impl From<Option<Position>> for Progress {
-    fn from(next: Option<Position>) -> Self {
+impl From<Option<SearchPosition>> for SearchProgress {
+    fn from(next: Option<SearchPosition>) -> Self {
         next.map_or(Self::Finished, Self::At)
     }
 }
 
 /// What the next read of a selection searches.
 #[derive(Clone, Copy)]
-enum Step {
+enum SearchStage {
     Keyed,
     Delayed,
     State,
@@ -160,24 +160,24 @@ impl Selection {
         let name = queue.clone();
         let read = move |replica: &StateView<'_>| {
             let exists = replica.machine.queue(&name, replica.now).is_some();
-            exists.then(|| (replica.machine.before(), replica.now))
+            exists.then(|| (replica.machine.cutoff(), replica.now))
         };
-        let made = local.read_linearizable(read).await?;
-        let (before, now) = made.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
+        let created = local.read_linearizable(read).await?;
+        let (cutoff, now) = created.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
         Ok(Self {
             queue: queue.clone(),
             state,
             filter,
             died,
-            made: (before.job, before.sequence, now.0),
+            made: (cutoff.next_job, cutoff.next_sequence, now.0),
             count: 0,
             done: 0,
-            search: (0, Position::default()),
+            search: (0, SearchPosition::default()),
             // A message that changes its state can escape a first pass that finds nothing else.
             round: u64::from(state.is_none()),
             covered: None,
-            keyed: Progress::default(),
-            delayed: Progress::default(),
+            keyed: SearchProgress::default(),
+            delayed: SearchProgress::default(),
             deleting: None,
             is_counted: false,
         })
@@ -192,10 +192,10 @@ impl Selection {
     pub(crate) async fn of_dead(
         local: &LocalQueues,
         queue: &TubeName,
-        everywhere: bool,
+        include_foreign: bool,
     ) -> Result<Self, Problem> {
-        let state = (!everywhere).then_some(MessageState::Dead);
-        Self::new(local, queue, state, Filter::default(), everywhere).await
+        let state = (!include_foreign).then_some(MessageState::Dead);
+        Self::new(local, queue, state, Filter::default(), include_foreign).await
     }
 
     pub(crate) fn parse(
@@ -220,7 +220,7 @@ impl Selection {
         Ok(selection)
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn to_token(&self) -> String {
         let mut text = String::from(if self.filters_errors() {
             NEW_FILTER_PREFIX
         } else {
@@ -235,7 +235,7 @@ impl Selection {
     }
 
     /// How many more messages may be changed.
-    pub(crate) fn allowance(&self) -> u64 {
+    pub(crate) fn changes_allowed(&self) -> u64 {
         match self.is_counted {
             true => self.count.saturating_sub(self.done),
             false => u64::MAX,
@@ -246,10 +246,10 @@ impl Selection {
         &self.queue
     }
 
-    pub(crate) fn before(&self) -> Before {
-        Before {
-            job: self.made.0,
-            sequence: self.made.1,
+    pub(crate) fn cutoff(&self) -> Cutoff {
+        Cutoff {
+            next_job: self.made.0,
+            next_sequence: self.made.1,
         }
     }
 
@@ -258,40 +258,40 @@ impl Selection {
     }
 
     /// Counts changed messages.
-    pub(crate) fn done(&mut self, changed: u64) {
+    pub(crate) fn record_changed(&mut self, changed: u64) {
         self.done += changed;
     }
 
     /// Counts newly found messages.
-    pub(crate) fn found(&mut self, new: usize) {
+    pub(crate) fn record_found(&mut self, new: usize) {
         self.round += new as u64;
     }
 
     /// An estimate of the remaining messages, which is 0 only at the end.
-    pub fn left(&self) -> u64 {
-        match self.state(true) {
+    pub fn remaining(&self) -> u64 {
+        match self.current_state(true) {
             None => 0,
             Some(_) => self
                 .count
                 .saturating_sub(self.done)
                 .max(1)
-                .min(self.allowance()),
+                .min(self.changes_allowed()),
         }
     }
 
     /// Starts another pass if the last one found anything.
     pub fn search_again(&mut self) -> bool {
-        let has_changed = std::mem::take(&mut self.round) > 0;
-        if has_changed {
-            self.keyed = Progress::default();
-            self.delayed = Progress::default();
-            self.search = (0, Position::default());
+        let found_any = std::mem::take(&mut self.round) > 0;
+        if found_any {
+            self.keyed = SearchProgress::default();
+            self.delayed = SearchProgress::default();
+            self.search = (0, SearchPosition::default());
         }
-        has_changed
+        found_any
     }
 
     /// The state that is being searched; `None` at the end.
-    fn state(&self, in_flight: bool) -> Option<MessageState> {
+    fn current_state(&self, in_flight: bool) -> Option<MessageState> {
         let searched = match (&self.state, in_flight) {
             (Some(state), _) => std::slice::from_ref(state),
             (None, true) => &STATES,
@@ -308,24 +308,24 @@ impl Selection {
     /// Whether no request has searched it yet.
     pub(crate) fn is_at_start(&self) -> bool {
         self.done == 0
-            && matches!(self.keyed, Progress::At(position) if position == Position::default())
+            && matches!(self.keyed, SearchProgress::At(position) if position == SearchPosition::default())
     }
 
     fn matches(&self, view: &MessageView) -> bool {
-        let (before, _, made) = self.made;
+        let (next_job, _, created) = self.made;
         let is_selected = match view.queue == self.queue {
             true => self.phase().is_none_or(|phase| phase == view.phase),
             // Its dead letters are in another queue, and are included only on request.
             false => self.state.is_some() || self.died,
         };
         is_selected
-            && view.job.0 < before
-            && self.filter.matches(view, Timestamp(made))
-            && (!self.died || view.death.is_some())
+            && view.job.0 < next_job
+            && self.filter.matches(view, Timestamp(created))
+            && (!self.died || view.dead_letter.is_some())
     }
 
     /// Whether every message that is in the queue now is selected. If so, they stay selected in any state.
-    pub(crate) async fn cover_queue(
+    pub(crate) async fn widen_to_queue(
         &mut self,
         local: &LocalQueues,
         arrivals: u64,
@@ -333,10 +333,11 @@ impl Selection {
         if let Some(covered) = self.covered {
             return Ok(covered == arrivals);
         }
-        let mut search = (0, Position::default());
+        let mut search = (0, SearchPosition::default());
         while search.0 < STATES.len() {
             let selection = self.clone();
-            let read = local.read_linearizable(move |replica| selection.cover(replica, search));
+            let read =
+                local.read_linearizable(move |replica| selection.find_unselected(replica, search));
             match read.await? {
                 Some(next) => search = next,
                 None => return Ok(false),
@@ -350,14 +351,14 @@ impl Selection {
     /// Continues the search for a message that is not selected. Returns where to go on, or `None` if it found one.
     ///
     /// One read covers as many states as it can, because a message may change its state between two reads.
-    fn cover(
+    fn find_unselected(
         &self,
         replica: &StateView<'_>,
-        (mut state, mut position): (usize, Position),
-    ) -> Option<(usize, Position)> {
+        (mut state, mut position): (usize, SearchPosition),
+    ) -> Option<(usize, SearchPosition)> {
         let is_excluded = |view: &MessageView| {
             view.queue == self.queue
-                && !(self.matches(view) && replica.machine.had_arrived(view.job, self.before()))
+                && !(self.matches(view) && replica.machine.arrived_before(view.job, self.cutoff()))
         };
         // Delayed messages come first, for the same reason as in `delayed`.
         let mut states = STATES;
@@ -374,18 +375,18 @@ impl Selection {
                 is_excluded,
             ) {
                 Some(found) if !found.messages.is_empty() => return None,
-                Some(Found {
+                Some(SearchPage {
                     next: Some(next), ..
                 }) => return Some((state, next)),
-                found => budget = budget.saturating_sub(found.map_or(0, |it| it.examined)),
+                found => budget = budget.saturating_sub(found.map_or(0, |page| page.examined)),
             }
-            (state, position) = (state + 1, Position::default());
+            (state, position) = (state + 1, SearchPosition::default());
         }
         Some((state, position))
     }
 
     /// The next page, which may be empty; `None` at the end.
-    pub(crate) async fn next(
+    pub(crate) async fn next_page(
         &mut self,
         local: &LocalQueues,
         limit: usize,
@@ -404,14 +405,16 @@ impl Selection {
         keep: usize,
         in_flight: bool,
     ) -> Result<Option<(Vec<MessageView>, usize)>, Problem> {
-        let Some(state) = self.state(in_flight) else {
-            self.search = (STATES.len(), Position::default());
+        let Some(state) = self.current_state(in_flight) else {
+            self.search = (STATES.len(), SearchPosition::default());
             return Ok(None);
         };
-        let (step, state, position) = match (self.keyed, self.delayed, self.state) {
-            (Progress::At(position), ..) => (Step::Keyed, state, position),
-            (_, Progress::At(position), None) => (Step::Delayed, MessageState::Delayed, position),
-            _ => (Step::State, state, self.search.1),
+        let (stage, state, position) = match (self.keyed, self.delayed, self.state) {
+            (SearchProgress::At(position), ..) => (SearchStage::Keyed, state, position),
+            (_, SearchProgress::At(position), None) => {
+                (SearchStage::Delayed, MessageState::Delayed, position)
+            }
+            _ => (SearchStage::State, state, self.search.1),
         };
         let selection = self.clone();
         let reading = local.read_linearizable(move |replica| {
@@ -420,20 +423,22 @@ impl Selection {
             let wanted = |view: &MessageView| {
                 // Exclude what the command would skip, or every pass would find it again.
                 selection.matches(view)
-                    && replica.machine.was_there(view.job, selection.before())
+                    && replica
+                        .machine
+                        .precedes_cutoff(view.job, selection.cutoff())
                     && count.replace(count.get() + 1) < keep
             };
-            let takes_held = in_flight || state == MessageState::InFlight;
-            let found = match step {
-                Step::Keyed => search_keyed(
+            let includes_in_flight = in_flight || state == MessageState::InFlight;
+            let found = match stage {
+                SearchStage::Keyed => search_keyed(
                     replica,
                     queue,
                     selection.phase(),
                     position,
                     bounds,
-                    |view| (takes_held || view.phase != Phase::InFlight) && wanted(view),
+                    |view| (includes_in_flight || view.phase != Phase::InFlight) && wanted(view),
                 ),
-                Step::Delayed | Step::State => {
+                SearchStage::Delayed | SearchStage::State => {
                     search(replica, queue, state, position, bounds, |view| {
                         (view.key.is_none() || view.queue != *queue) && wanted(view)
                     })
@@ -443,13 +448,13 @@ impl Selection {
         });
         // If the tube no longer exists, the search ends.
         let (found, count) = reading.await?;
-        match (step, found.as_ref().and_then(|found| found.next)) {
-            (Step::Keyed, next) => self.keyed = next.into(),
-            (Step::Delayed, next) => self.delayed = next.into(),
-            (Step::State, Some(next)) => self.search.1 = next,
-            (Step::State, None) => {
-                self.search = (self.search.0 + 1, Position::default());
-                if self.state(true) == Some(MessageState::Delayed) {
+        match (stage, found.as_ref().and_then(|found| found.next)) {
+            (SearchStage::Keyed, next) => self.keyed = next.into(),
+            (SearchStage::Delayed, next) => self.delayed = next.into(),
+            (SearchStage::State, Some(next)) => self.search.1 = next,
+            (SearchStage::State, None) => {
+                self.search = (self.search.0 + 1, SearchPosition::default());
+                if self.current_state(true) == Some(MessageState::Delayed) {
                     self.search.0 += 1;
                 }
             }

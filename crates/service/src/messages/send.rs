@@ -6,13 +6,13 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use trellis_api::{
     Code, Problem, Request,
-    fields::{check_length, message_id, within},
+    fields::{check_length, check_range, message_id},
     messages::MessageState,
     routes,
     send::{Dedup, DedupMode, NewMessage, SendStatus, SentMessage, SentMessages},
     trace::{TRACEPARENT, is_traceparent},
 };
-use trellis_queue::managed::{self, Order, Sent};
+use trellis_queue::managed::{self, QueuePosition, SendOutcome};
 use trellis_types::{JobId, Priority, TubeName, limits};
 
 use crate::{
@@ -22,17 +22,17 @@ use crate::{
 };
 
 /// The default and the longest deduplication window.
-const WINDOW_SECONDS: u32 = 600;
-const WINDOW_SECONDS_MAX: u32 = 24 * 3_600;
+const DEDUP_WINDOW_SECONDS: u32 = 600;
+const DEDUP_WINDOW_SECONDS_MAX: u32 = 24 * 3_600;
 
 pub(crate) async fn send(
     cx: &Context<'_>,
-    request: Request<routes::SendMessages>,
+    idempotency_key: Request<routes::SendMessages>,
 ) -> Result<SentMessages, Problem> {
     let Request {
         path: queue, body, ..
-    } = request;
-    let request = request_id(cx, "send", &cx.raw.body)?;
+    } = idempotency_key;
+    let idempotency_key = request_id(cx, "send", &cx.raw.body)?;
     let messages = body.into_messages()?;
     if messages.len() > limits::MESSAGES_PER_COMMAND_MAX {
         let (found, max) = (messages.len(), limits::MESSAGES_PER_COMMAND_MAX);
@@ -64,14 +64,14 @@ pub(crate) async fn send(
             .for_each(|message| add_trace(&mut message.labels, trace));
     }
     let bytes: usize = messages.iter().map(|message| message.body.len()).sum();
-    if bytes > limits::BATCH_OF_MESSAGES_BYTES_MAX {
-        let max = limits::BATCH_OF_MESSAGES_BYTES_MAX;
+    if bytes > limits::SEND_BATCH_BYTES_MAX {
+        let max = limits::SEND_BATCH_BYTES_MAX;
         let detail = format!("the bodies total {bytes} bytes; the limit is {max}");
         return Err(Problem::new(Code::BatchTooLarge, detail).with_field("messages"));
     }
-    let send = managed::Send {
+    let send = managed::SendCommand {
         tube: queue.clone(),
-        request,
+        idempotency_key,
         messages,
     };
     respond(cx.local, &queue, &cx.local.execute(send).await?)
@@ -104,13 +104,13 @@ fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
             return Err(Problem::contradiction("body_base64", detail));
         }
     };
-    if body.len() > limits::MESSAGE_BYTES_MAX {
-        let (found, max) = (body.len(), limits::MESSAGE_BYTES_MAX);
+    if body.len() > limits::MESSAGE_BODY_BYTES_MAX {
+        let (found, max) = (body.len(), limits::MESSAGE_BODY_BYTES_MAX);
         let detail = format!("the body has {found} bytes; the limit is {max}");
         return Err(Problem::new(Code::TooLarge, detail).with_field("body"));
     }
     let max = limits::MESSAGE_DELAY_SECONDS_MAX;
-    let delay = within("delay_s", message.delay_s.unwrap_or(0), 0..=max)?;
+    let delay = check_range("delay_s", message.delay_s.unwrap_or(0), 0..=max)?;
     if let Some(key) = &message.key {
         check_length("key", key, 1..=limits::KEY_BYTES_MAX)?;
     }
@@ -130,13 +130,13 @@ fn parse_message(message: NewMessage) -> Result<managed::Message, Problem> {
         body,
         priority: Priority(message.priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT)),
         delay_ms: u64::from(delay) * 1_000,
-        order: Order::Own,
+        position: QueuePosition::Default,
         key: message.key,
         labels: check_labels(message.labels.unwrap_or_default())?,
         dedup: dedup.map(parse_dedup).transpose()?,
         imported: None,
         trailer_bytes: 0,
-        in_turn: false,
+        keeps_key_order: false,
         ttr: None,
     })
 }
@@ -149,7 +149,7 @@ pub(super) fn decode_body(text: &str) -> Result<Bytes, Problem> {
 pub(super) fn check_labels(
     labels: BTreeMap<String, String>,
 ) -> Result<Vec<(String, String)>, Problem> {
-    within("the number of labels", labels.len(), 0..=limits::LABELS_MAX)
+    check_range("the number of labels", labels.len(), 0..=limits::LABELS_MAX)
         .map_err(|problem| problem.with_field("labels"))?;
     let bytes: usize = labels
         .iter()
@@ -165,8 +165,8 @@ pub(super) fn check_labels(
 
 fn parse_dedup(dedup: Dedup) -> Result<managed::Dedup, Problem> {
     check_length("dedup.id", &dedup.id, 1..=limits::IDEMPOTENCY_KEY_BYTES_MAX)?;
-    let window = dedup.window_s.unwrap_or(WINDOW_SECONDS);
-    let window = within("dedup.window_s", window, 1..=WINDOW_SECONDS_MAX)?;
+    let window = dedup.window_s.unwrap_or(DEDUP_WINDOW_SECONDS);
+    let window = check_range("dedup.window_s", window, 1..=DEDUP_WINDOW_SECONDS_MAX)?;
     Ok(managed::Dedup {
         hash: hash("dedup", dedup.id.as_bytes()),
         mode: match dedup.mode {
@@ -182,25 +182,25 @@ fn parse_dedup(dedup: Dedup) -> Result<managed::Dedup, Problem> {
 pub(crate) fn respond(
     local: &LocalQueues,
     queue: &TubeName,
-    sent: &[Sent],
+    sent: &[SendOutcome],
 ) -> Result<SentMessages, Problem> {
     let first = sent.first().copied();
-    let refusal = |sent: &Sent| match sent {
-        Sent::Refused(refusal) => Some(*refusal),
+    let refusal = |sent: &SendOutcome| match sent {
+        SendOutcome::Refused(refusal) => Some(*refusal),
         _ => None,
     };
-    if let Some(why) = first.as_ref().and_then(refusal)
+    if let Some(error) = first.as_ref().and_then(refusal)
         && sent.iter().all(|sent| refusal(sent).is_some())
     {
-        return Err(Problem::from(why));
+        return Err(Problem::from(error));
     }
     let count = |wanted: SendStatus| sent.iter().filter(|sent| status(sent) == wanted).count();
     let duplicates = count(SendStatus::Duplicate);
     let state_of = |job: JobId| {
         let read = |replica: &StateView<'_>| replica.machine.message(job);
         let found = local.read_local(read).ok()??;
-        let is_here = found.queue == *queue;
-        Some(if is_here {
+        let is_in_queue = found.queue == *queue;
+        Some(if is_in_queue {
             found.phase.into()
         } else {
             MessageState::Dead
@@ -208,12 +208,12 @@ pub(crate) fn respond(
     };
     let results = sent.iter().map(|sent| SentMessage {
         id: match sent {
-            Sent::New(job) | Sent::Duplicate(job) => Some(message_id(*job)),
-            Sent::Refused(_) => None,
+            SendOutcome::New(job) | SendOutcome::Duplicate(job) => Some(message_id(*job)),
+            SendOutcome::Refused(_) => None,
         },
         status: status(sent),
         state: match sent {
-            Sent::Duplicate(job) => state_of(*job),
+            SendOutcome::Duplicate(job) => state_of(*job),
             _ => None,
         },
         code: refusal(sent).map(|refusal| Problem::from(refusal).code()),
@@ -225,10 +225,10 @@ pub(crate) fn respond(
     })
 }
 
-fn status(sent: &Sent) -> SendStatus {
+fn status(sent: &SendOutcome) -> SendStatus {
     match sent {
-        Sent::New(_) => SendStatus::New,
-        Sent::Duplicate(_) => SendStatus::Duplicate,
-        Sent::Refused(_) => SendStatus::Refused,
+        SendOutcome::New(_) => SendStatus::New,
+        SendOutcome::Duplicate(_) => SendStatus::Duplicate,
+        SendOutcome::Refused(_) => SendStatus::Refused,
     }
 }

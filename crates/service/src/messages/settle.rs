@@ -3,10 +3,10 @@
 use trellis_api::{
     Code, Problem, Request,
     delivery::{Lease, Settle, Settled},
-    fields::{LeaseId, within},
+    fields::{LeaseId, check_range},
     routes,
 };
-use trellis_queue::managed::{End, Order};
+use trellis_queue::managed::{Disposition, QueuePosition};
 use trellis_types::{Seconds, limits};
 
 use super::leases::{self, truncate_error};
@@ -33,48 +33,52 @@ pub(crate) async fn settle(
 }
 
 /// If a lease appears more than once, its first outcome applies.
-fn parse_outcomes(body: Settle) -> Result<Vec<(LeaseId, End)>, Problem> {
-    let mut all: Vec<(LeaseId, End)> = Vec::new();
-    let mut add = |field: &str, lease: &Lease, end| -> Result<(), Problem> {
+fn parse_outcomes(body: Settle) -> Result<Vec<(LeaseId, Disposition)>, Problem> {
+    let mut outcomes: Vec<(LeaseId, Disposition)> = Vec::new();
+    let mut add = |field: &str, lease: &Lease, disposition| -> Result<(), Problem> {
         let lease = LeaseId::parse(field, &lease.0)?;
-        if all.iter().all(|(known, _)| *known != lease) {
-            all.push((lease, end));
+        if outcomes.iter().all(|(existing, _)| *existing != lease) {
+            outcomes.push((lease, disposition));
         }
         Ok(())
     };
     let delay_ms = |field: &str, delay: Option<u32>| {
         let max = limits::MESSAGE_DELAY_SECONDS_MAX;
-        let delay = within(field, delay.unwrap_or(0), 0..=max)?;
+        let delay = check_range(field, delay.unwrap_or(0), 0..=max)?;
         Ok::<_, Problem>(u64::from(delay) * 1_000)
     };
     for lease in &body.ack {
-        add("ack", lease, End::Done)?;
+        add("ack", lease, Disposition::Ack)?;
     }
     for failed in body.fail {
-        let end = End::Fail {
+        let disposition = Disposition::Fail {
             delay_ms: delay_ms("fail.delay_s", failed.delay_s)?,
             error: truncate_error(failed.error),
         };
-        add("fail.lease_id", &failed.lease_id, end)?;
+        add("fail.lease_id", &failed.lease_id, disposition)?;
     }
     for released in body.release {
-        let end = End::Release {
+        let disposition = Disposition::Release {
             delay_ms: delay_ms("release.delay_s", released.delay_s)?,
-            order: Order::Own,
+            position: QueuePosition::Default,
             priority: None,
         };
-        add("release.lease_id", &released.lease_id, end)?;
+        add("release.lease_id", &released.lease_id, disposition)?;
     }
     for extended in body.extend {
         let max = limits::LEASE_SECONDS_MAX;
         let timeout = extended.timeout_s;
-        let timeout = timeout.map(|timeout| within("extend.timeout_s", timeout, 1..=max));
-        let end = End::Extend(Seconds(timeout.transpose()?.unwrap_or(0)));
-        add("extend.lease_id", &extended.lease_id, end)?;
+        let timeout = timeout.map(|timeout| check_range("extend.timeout_s", timeout, 1..=max));
+        let disposition = Disposition::Extend(Seconds(timeout.transpose()?.unwrap_or(0)));
+        add("extend.lease_id", &extended.lease_id, disposition)?;
     }
     for rejected in body.dead {
         let error = truncate_error(rejected.error);
-        add("dead.lease_id", &rejected.lease_id, End::Dead { error })?;
+        add(
+            "dead.lease_id",
+            &rejected.lease_id,
+            Disposition::Reject { error },
+        )?;
     }
-    Ok(all)
+    Ok(outcomes)
 }

@@ -6,7 +6,7 @@ use trellis_api::{
     settings::ChangedSettings,
     sqs::{self, SqsSettings},
 };
-use trellis_push::{Kind, Notes, SqsNotes};
+use trellis_push::{Annotations, DeliveryKind, SqsAnnotations};
 use trellis_queue::managed::{ManagedView, Policy};
 use trellis_types::TubeName;
 
@@ -23,35 +23,38 @@ pub(super) enum Omitted {
 pub(super) fn apply(
     local: &LocalQueues,
     name: &TubeName,
-    before: Option<&ManagedView>,
+    previous: Option<&ManagedView>,
     changes: &ChangedSettings,
     omitted: Omitted,
 ) -> Result<(Policy, Bytes), Problem> {
-    let stored = before.map(|it| it.notes.clone()).unwrap_or_default();
-    let mut notes = Notes::read(&stored);
-    let sqs_before = before.filter(|before| sqs_settings(name, before).is_some());
-    let base = match before.filter(|_| omitted == Omitted::Kept) {
-        Some(before) if changes.sqs.is_some() && sqs_before.is_none() => {
+    let stored = previous
+        .map(|current| current.annotations.clone())
+        .unwrap_or_default();
+    let mut annotations = Annotations::read(&stored);
+    let previous_sqs = previous.filter(|previous| sqs_settings(name, previous).is_some());
+    let base = match previous.filter(|_| omitted == Omitted::Kept) {
+        Some(previous) if changes.sqs.is_some() && previous_sqs.is_none() => {
             let has_dead_letter_queue = match &changes.dead_letter_queue {
                 Some(changed) => changed.is_some(),
-                None => before.policy.dead_letter_queue.is_some(),
+                None => previous.policy.dead_letter_queue.is_some(),
             };
-            sqs::converted_policy(name, before.policy.clone(), has_dead_letter_queue)
+            sqs::converted_policy(name, previous.policy.clone(), has_dead_letter_queue)
         }
-        Some(before) => before.policy.clone(),
+        Some(previous) => previous.policy.clone(),
         None => {
             // The consumer stays, so the limit that protects its receiver stays too.
-            let is_webhook = notes
+            let is_webhook = annotations
                 .consumer
                 .as_ref()
-                .is_some_and(|it| it.kind == Kind::Url);
-            let concurrency = before.and_then(|it| it.policy.concurrency.filter(|_| is_webhook));
+                .is_some_and(|current| current.kind == DeliveryKind::Url);
+            let concurrency =
+                previous.and_then(|current| current.policy.concurrency.filter(|_| is_webhook));
             let defaults = match changes.sqs {
                 Some(_) => sqs::default_policy(
                     name,
-                    match sqs_before {
+                    match previous_sqs {
                         // Repeating the request must not depend on the current backlog.
-                        Some(before) => before.policy.retention.is_none(),
+                        Some(previous) => previous.policy.retention.is_none(),
                         None => local.backlog(name) > Some(0),
                     },
                 ),
@@ -73,14 +76,14 @@ pub(super) fn apply(
             format!("with these settings the queue {mismatch}, which SQS clients do not expect");
         return Err(Problem::contradiction("sqs", &detail));
     }
-    let kept = match (omitted, SqsNotes::read(&stored)) {
+    let kept = match (omitted, SqsAnnotations::read(&stored)) {
         (Omitted::Kept, stored) => stored,
-        (Omitted::Reset, stored) => SqsNotes {
+        (Omitted::Reset, stored) => SqsAnnotations {
             created: stored.created,
             modified: stored.modified,
             dead_letter_arn: stored.dead_letter_arn,
             allow_policy: stored.allow_policy,
-            ..SqsNotes::default()
+            ..SqsAnnotations::default()
         },
     };
     let mut sqs = merge(kept, changed);
@@ -95,45 +98,49 @@ pub(super) fn apply(
         return Err(Problem::contradiction("sqs", detail));
     }
     // Repeating a change must not give the queue a new version.
-    if notes.sqs.is_none()
-        || sqs != SqsNotes::read(&stored)
-        || before.is_none_or(|it| it.policy != policy)
+    if annotations.sqs.is_none()
+        || sqs != SqsAnnotations::read(&stored)
+        || previous.is_none_or(|current| current.policy != policy)
     {
-        sqs.modified = local.node()?.core().wall_ms() / 1_000;
+        sqs.modified = local.node()?.data_plane().wall_ms() / 1_000;
     }
-    if before.is_none() {
+    if previous.is_none() {
         sqs.created = sqs.modified;
     }
-    notes.sqs = serde_json::to_value(sqs).ok();
-    Ok((policy, notes.to_bytes().into()))
+    annotations.sqs = serde_json::to_value(sqs).ok();
+    Ok((policy, annotations.to_bytes().into()))
 }
 
-fn merge(notes: SqsNotes, changed: SqsSettings) -> SqsNotes {
-    SqsNotes {
-        delay_s: changed.delay_s.unwrap_or(notes.delay_s),
-        wait_s: changed.wait_s.unwrap_or(notes.wait_s),
-        bytes_max: changed.max_message_bytes.or(notes.bytes_max),
-        zero_visibility: changed.zero_visibility.unwrap_or(notes.zero_visibility),
-        content_dedup: changed.content_dedup.unwrap_or(notes.content_dedup),
-        dedup_per_group: changed.dedup_per_group.unwrap_or(notes.dedup_per_group),
+fn merge(annotations: SqsAnnotations, changed: SqsSettings) -> SqsAnnotations {
+    SqsAnnotations {
+        delay_s: changed.delay_s.unwrap_or(annotations.delay_s),
+        wait_s: changed.wait_s.unwrap_or(annotations.wait_s),
+        bytes_max: changed.max_message_bytes.or(annotations.bytes_max),
+        zero_visibility: changed
+            .zero_visibility
+            .unwrap_or(annotations.zero_visibility),
+        content_dedup: changed.content_dedup.unwrap_or(annotations.content_dedup),
+        dedup_per_group: changed
+            .dedup_per_group
+            .unwrap_or(annotations.dedup_per_group),
         throughput_per_group: changed
             .throughput_per_group
-            .unwrap_or(notes.throughput_per_group),
-        ..notes
+            .unwrap_or(annotations.throughput_per_group),
+        ..annotations
     }
 }
 
 /// `None` unless the queue was configured for SQS clients and behaves as they expect.
 pub(super) fn sqs_settings(name: &TubeName, queue: &ManagedView) -> Option<SqsSettings> {
-    let is_configured = Notes::read(&queue.notes).sqs.is_some();
-    let notes = SqsNotes::read(&queue.notes);
+    let is_configured = Annotations::read(&queue.annotations).sqs.is_some();
+    let annotations = SqsAnnotations::read(&queue.annotations);
     (is_configured && sqs::mismatch(name, &queue.policy).is_none()).then(|| SqsSettings {
-        delay_s: Some(notes.delay_s),
-        wait_s: Some(notes.wait_s),
-        max_message_bytes: Some(notes.bytes_max.unwrap_or(sqs::MESSAGE_BYTES_MAX)),
-        zero_visibility: Some(notes.zero_visibility),
-        content_dedup: Some(notes.content_dedup),
-        dedup_per_group: Some(notes.dedup_per_group),
-        throughput_per_group: Some(notes.throughput_per_group),
+        delay_s: Some(annotations.delay_s),
+        wait_s: Some(annotations.wait_s),
+        max_message_bytes: Some(annotations.bytes_max.unwrap_or(sqs::MESSAGE_BYTES_MAX)),
+        zero_visibility: Some(annotations.zero_visibility),
+        content_dedup: Some(annotations.content_dedup),
+        dedup_per_group: Some(annotations.dedup_per_group),
+        throughput_per_group: Some(annotations.throughput_per_group),
     })
 }

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use trellis_api::{
     Code, Problem, Request,
     consumer::{Consumer, ConsumerKind, NewConsumer},
-    fields::within,
+    fields::check_range,
     routes,
 };
 use trellis_push::{
-    Consumer as StoredConsumer, Headers, Kind, Notes, Schedule, Secret, url_origin,
+    Annotations, Consumer as StoredConsumer, DeliveryKind, Headers, Schedule, Secret, url_origin,
 };
 use trellis_queue::managed::Policy;
 use trellis_types::TubeName;
@@ -19,15 +19,15 @@ use crate::{
 };
 
 /// The default concurrency of a webhook queue.
-const CONCURRENCY: u32 = 10;
+const CONCURRENCY_DEFAULT: u32 = 10;
 /// The default and the longest time for which an old secret still signs webhooks, in seconds.
-const OVERLAP: u32 = 24 * 3_600;
-const OVERLAP_MAX: u32 = 30 * 24 * 3_600;
-const OUTAGE_GRACE_MAX: u32 = 30 * 24 * 3_600;
+const OVERLAP_DEFAULT_S: u32 = 24 * 3_600;
+const OVERLAP_MAX_S: u32 = 30 * 24 * 3_600;
+const OUTAGE_GRACE_MAX_S: u32 = 30 * 24 * 3_600;
 const URL_BYTES_MAX: usize = 2_048;
 const ID_PREFIX_BYTES_MAX: usize = 32;
 /// The most queues with a consumer in one group.
-const RECEIVERS_MAX: usize = 5_000;
+const CONSUMERS_MAX: usize = 5_000;
 
 pub(crate) async fn put(
     cx: &Context<'_>,
@@ -39,12 +39,16 @@ pub(crate) async fn put(
     let valid = validate(cx.local, &queue, &body).await?;
     if body.kind == ConsumerKind::Url {
         check_exists(cx.local, &queue).await?;
-        cx.local.push()?.begin().await.map_err(command_problem)?;
+        cx.local
+            .push()?
+            .init_outgoing()
+            .await
+            .map_err(command_problem)?;
     }
-    let fresh = new_secret(cx, "consumer", &queue)?;
+    let candidate = new_secret(cx, "consumer", &queue)?;
     let mut generated = None;
-    let response = change(cx.local, &queue, |notes, policy| {
-        generated = set_consumer(notes, policy, &body, &valid, &fresh);
+    let response = change_consumer(cx.local, &queue, |annotations, policy| {
+        generated = set_consumer(annotations, policy, &body, &valid, &candidate);
         Ok(())
     });
     let response = response.await?;
@@ -58,26 +62,30 @@ pub(crate) async fn put(
 
 /// Applies a request with the secret and headers that [`validate`] returned. Returns a generated secret.
 pub(super) fn set_consumer(
-    notes: &mut Notes,
+    annotations: &mut Annotations,
     policy: &mut Policy,
     body: &NewConsumer,
     (given, headers): &(Option<Secret>, Option<Headers>),
-    fresh: &Secret,
+    candidate: &Secret,
 ) -> Option<String> {
     if body.kind != ConsumerKind::Url {
-        remove_consumer(notes, policy);
+        remove_consumer(annotations, policy);
     }
     policy.concurrency = body.concurrency.or(policy.concurrency);
     let url = body.url.as_deref().unwrap_or_default();
     let generated = match body.kind {
-        ConsumerKind::Url => set_receiver(notes, policy, url, given.as_ref(), fresh),
+        ConsumerKind::Url => set_receiver(annotations, policy, url, given.as_ref(), candidate),
         ConsumerKind::Pull => None,
         ConsumerKind::Function => {
-            notes.consumer = Some(StoredConsumer::new(Kind::Function));
+            annotations.consumer = Some(StoredConsumer::new(DeliveryKind::Function));
             None
         }
     };
-    if let Some(consumer) = notes.consumer.as_mut().filter(|it| it.kind == Kind::Url) {
+    if let Some(consumer) = annotations
+        .consumer
+        .as_mut()
+        .filter(|stored| stored.kind == DeliveryKind::Url)
+    {
         consumer.outage_grace_s = body.outage_grace_s.or(consumer.outage_grace_s);
         consumer.added_concurrency &= body.concurrency.is_none();
         if let Some(headers) = headers {
@@ -97,17 +105,20 @@ pub(crate) async fn delete(
     request: Request<routes::DeleteConsumer>,
 ) -> Result<(), Problem> {
     let Request { path: queue, .. } = request;
-    let removed = change(cx.local, &queue, |notes, policy| {
-        remove_consumer(notes, policy);
+    let removed = change_consumer(cx.local, &queue, |annotations, policy| {
+        remove_consumer(annotations, policy);
         Ok(())
     });
     removed.await.map(|_| ())
 }
 
 /// Removes the consumer, and the default concurrency limit that came with it unless that has been changed since.
-fn remove_consumer(notes: &mut Notes, policy: &mut Policy) {
-    let was_added = notes.consumer.take().is_some_and(|it| it.added_concurrency);
-    if was_added && policy.concurrency == Some(CONCURRENCY) {
+fn remove_consumer(annotations: &mut Annotations, policy: &mut Policy) {
+    let was_added = annotations
+        .consumer
+        .take()
+        .is_some_and(|consumer| consumer.added_concurrency);
+    if was_added && policy.concurrency == Some(CONCURRENCY_DEFAULT) {
         policy.concurrency = None;
     }
 }
@@ -121,29 +132,33 @@ pub(crate) async fn rotate_secret(
         body: rotation,
         ..
     } = request;
-    let overlap = rotation.overlap_s.unwrap_or(OVERLAP);
-    let overlap = within("overlap_s", overlap, 0..=OVERLAP_MAX)?;
-    let now = u64::try_from(cx.local.push()?.now()).unwrap_or_default();
-    let fresh = new_secret(cx, "rotate", &queue)?;
-    let mut secret = fresh.clone();
-    let changed = change(cx.local, &queue, |notes, _| {
+    let overlap = rotation.overlap_s.unwrap_or(OVERLAP_DEFAULT_S);
+    let overlap = check_range("overlap_s", overlap, 0..=OVERLAP_MAX_S)?;
+    let now = u64::try_from(cx.local.push()?.unix_time()).unwrap_or_default();
+    let candidate = new_secret(cx, "rotate", &queue)?;
+    let mut secret = candidate.clone();
+    let changed = change_consumer(cx.local, &queue, |annotations, _| {
         // A conflict repeats this, and the original may be gone by then.
-        secret = fresh.clone();
-        let consumer = notes.consumer.as_mut();
-        let consumer = consumer.filter(|consumer| consumer.kind == Kind::Url);
+        secret = candidate.clone();
+        let consumer = annotations.consumer.as_mut();
+        let consumer = consumer.filter(|consumer| consumer.kind == DeliveryKind::Url);
         let consumer = consumer.ok_or_else(|| {
             let detail = "only a queue with a webhook has a secret";
             Problem::new(Code::Contradiction, detail)
         })?;
-        if let Some(original) = fresh.find_original(&consumer.secrets) {
+        if let Some(original) = candidate.find_original(&consumer.secrets) {
             secret = original.clone();
             return Ok(());
         }
         let until = now.saturating_add(overlap.into());
         let old = std::mem::take(&mut consumer.secrets).into_iter();
-        let old = old.map(|secret| secret.ending(until));
+        let old = old.map(|secret| secret.expiring_at(until));
         let old = old.filter(|secret| secret.is_valid(now));
-        consumer.secrets = [fresh.clone()].into_iter().chain(old).take(10).collect();
+        consumer.secrets = [candidate.clone()]
+            .into_iter()
+            .chain(old)
+            .take(10)
+            .collect();
         Ok(())
     });
     let response = changed.await?;
@@ -159,11 +174,11 @@ pub(super) async fn validate(
     queue: &TubeName,
     body: &NewConsumer,
 ) -> Result<(Option<Secret>, Option<Headers>), Problem> {
-    within("concurrency", body.concurrency.unwrap_or(1), 1..=u32::MAX)?;
+    check_range("concurrency", body.concurrency.unwrap_or(1), 1..=u32::MAX)?;
     let given = body.secret.as_deref().map(Secret::parse).transpose();
-    let given = given.map_err(|why| Problem::malformed("secret", why))?;
+    let given = given.map_err(|reason| Problem::malformed("secret", reason))?;
     let (url, grace) = (body.url.as_deref().unwrap_or_default(), body.outage_grace_s);
-    within("outage_grace_s", grace.unwrap_or(0), 0..=OUTAGE_GRACE_MAX)?;
+    check_range("outage_grace_s", grace.unwrap_or(0), 0..=OUTAGE_GRACE_MAX_S)?;
     match body.kind {
         ConsumerKind::Url => check_url(local, queue, url).await?,
         _ if grace.is_some() => {
@@ -183,11 +198,11 @@ pub(super) async fn validate(
         _ => {}
     }
     let headers = body.headers.as_ref().map(Headers::parse).transpose();
-    let headers = headers.map_err(|why| Problem::malformed("headers", why))?;
-    if headers.as_ref().is_some_and(|it| !it.is_empty()) {
+    let headers = headers.map_err(|reason| Problem::malformed("headers", reason))?;
+    if headers.as_ref().is_some_and(|value| !value.is_empty()) {
         check_level_3_option(local, body.kind, "headers").await?;
     }
-    if let Some(prefix) = body.id_prefix.as_ref().filter(|it| !it.is_empty()) {
+    if let Some(prefix) = body.id_prefix.as_ref().filter(|value| !value.is_empty()) {
         // A full stop would be ambiguous in the signed text, where it separates the ID from the timestamp.
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if prefix.len() > ID_PREFIX_BYTES_MAX || !prefix.bytes().all(is_allowed) {
@@ -230,33 +245,39 @@ pub(crate) async fn put_schedule_queue(
     url: &str,
     previous: Option<&Schedule>,
 ) -> Result<ScheduleQueue, Problem> {
-    let fresh = new_secret(cx, "schedule", queue)?;
-    let is_in_use = previous.is_some_and(|it| it.queue == queue.as_str());
+    let candidate = new_secret(cx, "schedule", queue)?;
+    let is_in_use = previous.is_some_and(|found| found.queue == queue.as_str());
     let mut result = ScheduleQueue::default();
     let changed = update(cx.local, queue, |managed| {
-        let (mut notes, mut policy) = match managed {
-            Some(managed) => (Notes::read(&managed.notes), managed.policy.clone()),
+        let (mut annotations, mut policy) = match managed {
+            Some(managed) => (
+                Annotations::read(&managed.annotations),
+                managed.policy.clone(),
+            ),
             None => Default::default(),
         };
         // An interrupted creation leaves a queue that was never used, with a secret that was never shown.
         if previous.is_none()
-            && notes.of_schedule
-            && notes
+            && annotations.of_schedule
+            && annotations
                 .consumer
                 .as_ref()
-                .is_none_or(|it| fresh.find_original(&it.secrets).is_none())
-            && managed.is_some_and(|it| it.totals.arrivals() == 0)
+                .is_none_or(|found| candidate.find_original(&found.secrets).is_none())
+            && managed.is_some_and(|found| found.totals.arrivals() == 0)
         {
-            notes.consumer = None;
+            annotations.consumer = None;
         }
-        notes.of_schedule = true;
-        let receiver = notes.consumer.as_ref().filter(|it| it.kind == Kind::Url);
-        result.has_other_url = is_in_use && receiver.is_some_and(|it| it.url != url);
+        annotations.of_schedule = true;
+        let receiver = annotations
+            .consumer
+            .as_ref()
+            .filter(|found| found.kind == DeliveryKind::Url);
+        result.has_other_url = is_in_use && receiver.is_some_and(|found| found.url != url);
         result.secret = match result.has_other_url {
             true => None,
-            false => set_receiver(&mut notes, &mut policy, url, None, &fresh),
+            false => set_receiver(&mut annotations, &mut policy, url, None, &candidate),
         };
-        Ok((policy, notes.to_bytes().into()))
+        Ok((policy, annotations.to_bytes().into()))
     });
     changed.await?;
     Ok(result)
@@ -271,8 +292,8 @@ pub(crate) async fn mark_schedule_queue(
     if schedule.is_none_or(|schedule| schedule.queue != own_queue.as_str()) {
         return Ok(());
     }
-    let marked = change(local, own_queue, |notes, _| {
-        notes.of_schedule = true;
+    let marked = change_consumer(local, own_queue, |annotations, _| {
+        annotations.of_schedule = true;
         Ok(())
     });
     // The mark only serves cleanup, so it must not keep a full cluster from deleting the schedule.
@@ -286,22 +307,22 @@ pub(crate) async fn mark_schedule_queue(
 fn new_secret(cx: &Context<'_>, kind: &str, queue: &TubeName) -> Result<Secret, Problem> {
     let request = lenient_request_id(cx, kind, queue.as_str());
     Ok(Secret::random().generated_by(
-        request.map(|it| it.scoped.unwrap_or(it.hash)),
-        cx.local.push()?.now(),
+        request.map(|key| key.scoped_hash.unwrap_or(key.hash)),
+        cx.local.push()?.unix_time(),
     ))
 }
 
 /// Makes the consumer a webhook receiver. Existing secrets are kept unless one is given. Returns the secret
 /// that this request, or an earlier attempt of it, has generated.
 fn set_receiver(
-    notes: &mut Notes,
+    annotations: &mut Annotations,
     policy: &mut Policy,
     url: &str,
     given: Option<&Secret>,
-    fresh: &Secret,
+    candidate: &Secret,
 ) -> Option<String> {
-    let before = notes.consumer.take();
-    let mut consumer = StoredConsumer::new(Kind::Url);
+    let before = annotations.consumer.take();
+    let mut consumer = StoredConsumer::new(DeliveryKind::Url);
     url.clone_into(&mut consumer.url);
     if let Some(before) = &before {
         consumer.outage_grace_s = before.outage_grace_s;
@@ -310,23 +331,23 @@ fn set_receiver(
         consumer.added_concurrency = before.added_concurrency;
     }
     consumer.added_concurrency |= policy.concurrency.is_none();
-    policy.concurrency = policy.concurrency.or(Some(CONCURRENCY));
+    policy.concurrency = policy.concurrency.or(Some(CONCURRENCY_DEFAULT));
     let unchanged = before
         .as_ref()
-        .filter(|it| it.url == url && it.stopped.is_none());
-    consumer.version = unchanged.map_or_else(rand::random, |it| it.version);
+        .filter(|previous| previous.url == url && previous.stopped.is_none());
+    consumer.version = unchanged.map_or_else(rand::random, |previous| previous.version);
     let secrets = before.map(|before| before.secrets).unwrap_or_default();
     let is_new = given.is_none() && secrets.is_empty();
-    let generated = fresh
+    let generated = candidate
         .find_original(&secrets)
-        .or(is_new.then_some(fresh))
-        .map(|it| it.text().to_owned());
+        .or(is_new.then_some(candidate))
+        .map(|previous| previous.text().to_owned());
     consumer.secrets = match given {
         Some(given) => vec![given.clone()],
-        None if is_new => vec![fresh.clone()],
+        None if is_new => vec![candidate.clone()],
         None => secrets,
     };
-    notes.consumer = Some(consumer);
+    annotations.consumer = Some(consumer);
     generated
 }
 
@@ -352,36 +373,42 @@ pub(crate) async fn check_url(
         return Err(Problem::malformed("url", detail));
     }
     let push = local.push()?;
-    let refused = |refused: trellis_push::AddressRefused| {
+    let refused = |refused: trellis_push::UrlPolicyError| {
         Problem::new(Code::AddressRefused, refused.to_string()).with_field("url")
     };
-    push.check(url).await.map_err(refused)?;
+    push.check_url(url).await.map_err(refused)?;
     let others = local.read_local(|replica| {
-        let noted = replica.machine.noted().filter(|(name, _)| *name != queue);
-        noted.count()
+        let with_consumer = replica
+            .machine
+            .queues_with_consumers()
+            .filter(|(name, _)| *name != queue);
+        with_consumer.count()
     })?;
-    if others >= RECEIVERS_MAX {
+    if others >= CONSUMERS_MAX {
         let detail =
-            format!("the limit of {RECEIVERS_MAX} queues with a consumer has been reached");
+            format!("the limit of {CONSUMERS_MAX} queues with a consumer has been reached");
         return Err(Problem::new(Code::MemoryFull, detail));
     }
     Ok(())
 }
 
 /// Changes the notes and policy of an existing queue.
-async fn change(
+async fn change_consumer(
     local: &LocalQueues,
     queue: &TubeName,
-    mut modify: impl FnMut(&mut Notes, &mut Policy) -> Result<(), Problem>,
+    mut modify: impl FnMut(&mut Annotations, &mut Policy) -> Result<(), Problem>,
 ) -> Result<Consumer, Problem> {
     let mut response = None;
     let changed = update(local, queue, |managed| {
         let managed = managed.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
-        let (mut notes, mut policy) = (Notes::read(&managed.notes), managed.policy.clone());
-        modify(&mut notes, &mut policy)?;
-        let notes = Bytes::from(notes.to_bytes());
-        response = render::consumer(&notes);
-        Ok((policy, notes))
+        let (mut annotations, mut policy) = (
+            Annotations::read(&managed.annotations),
+            managed.policy.clone(),
+        );
+        modify(&mut annotations, &mut policy)?;
+        let annotations = Bytes::from(annotations.to_bytes());
+        response = render::consumer(&annotations);
+        Ok((policy, annotations))
     });
     changed.await?;
     Ok(response.unwrap_or_default())

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use trellis_api::{Code, Precondition, Problem, Request, routes};
-use trellis_queue::managed::{DropQueue, ManagedView, Policy, Purge, Refusal, SetQueue};
+use trellis_queue::managed::{DropQueue, ManagedView, Policy, Purge, QueueError, SetQueue};
 use trellis_types::TubeName;
 
 use super::settings::{ATTEMPTS_MAX, update};
@@ -20,7 +20,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The messages that may be deleted with a queue.
-enum Contents {
+enum DeletableMessages {
     None,
     Selected(Box<Selection>),
     All,
@@ -37,8 +37,10 @@ pub(crate) async fn delete(
         ..
     } = request;
     let contents = match &query.selection {
-        None => Contents::None,
-        Some(text) => Contents::Selected(Box::new(Selection::parse(cx.local, text, &name)?)),
+        None => DeletableMessages::None,
+        Some(text) => {
+            DeletableMessages::Selected(Box::new(Selection::parse(cx.local, text, &name)?))
+        }
     };
     remove(cx.local, &name, precondition, contents).await
 }
@@ -48,7 +50,7 @@ pub async fn delete_queue_and_messages(
     local: &LocalQueues,
     name: &TubeName,
 ) -> Result<(), Problem> {
-    remove(local, name, Precondition::Exists, Contents::All).await
+    remove(local, name, Precondition::Exists, DeletableMessages::All).await
 }
 
 /// Makes a queue a plain tube again. Everything that can refuse this is checked before a message is deleted.
@@ -56,9 +58,9 @@ async fn remove(
     local: &LocalQueues,
     name: &TubeName,
     precondition: Precondition,
-    contents: Contents,
+    contents: DeletableMessages,
 ) -> Result<(), Problem> {
-    if let Contents::Selected(selection) = &contents
+    if let DeletableMessages::Selected(selection) = &contents
         && selection.deleting.is_some()
     {
         return wait_until_deleted(local, selection).await;
@@ -68,12 +70,12 @@ async fn remove(
     let managed = managed.ok_or_else(|| Problem::no_queue(name.as_str()))?;
     precondition.check(managed.version)?;
     let (mut selection, arrivals) = match contents {
-        Contents::None => return drop_queue(local, name, managed.version, None).await,
-        _ if managed.feeders > 0 => return Err(Refusal::InUse.into()),
-        Contents::All => (Selection::of_all(local, name).await?, None),
-        Contents::Selected(mut selection) => {
+        DeletableMessages::None => return drop_queue(local, name, managed.version, None).await,
+        _ if managed.dead_letter_sources > 0 => return Err(QueueError::InUse.into()),
+        DeletableMessages::All => (Selection::of_all(local, name).await?, None),
+        DeletableMessages::Selected(mut selection) => {
             if !selection
-                .cover_queue(local, managed.totals.arrivals())
+                .widen_to_queue(local, managed.totals.arrivals())
                 .await?
             {
                 return Err(not_all_selected());
@@ -110,7 +112,7 @@ async fn wait_until_deleted(local: &LocalQueues, selection: &Selection) -> Resul
     })? {
         if Instant::now() >= deadline {
             let detail = "the queue is still being deleted: repeat this request with `selection` to wait for completion";
-            return Err(Problem::new(Code::NotEmpty, detail).with_selection(selection.text()));
+            return Err(Problem::new(Code::NotEmpty, detail).with_selection(selection.to_token()));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -137,14 +139,14 @@ async fn remove_in_steps(
                     ..managed.policy
                 },
                 salt: 0,
-                notes: managed.notes,
+                annotations: managed.annotations,
             };
             version = local.execute(close).await?;
         }
         // A message may have arrived before the queue was closed.
         let closed = local.queue(&name).await?.0.and_then(|view| view.managed);
         if !selection
-            .cover_queue(&local, closed.map_or(0, |it| it.totals.arrivals()))
+            .widen_to_queue(&local, closed.map_or(0, |queue| queue.totals.arrivals()))
             .await?
         {
             return Err(not_all_selected());
@@ -155,23 +157,23 @@ async fn remove_in_steps(
     let removed = removing.await;
     if was_open && let Err(problem) = &removed {
         // A command without a reply may still take effect, so wait before reopening.
-        reopen(&local, &name, problem.code().is_unanswered()).await;
+        reopen(&local, &name, problem.code().is_cluster_unavailable()).await;
     }
     removed
 }
 
 /// Retries for a few seconds, because an election may be in progress.
-async fn reopen(local: &LocalQueues, name: &TubeName, mut waits: bool) {
+async fn reopen(local: &LocalQueues, name: &TubeName, mut should_wait: bool) {
     let open = |managed: Option<&ManagedView>| {
         let managed = managed.ok_or_else(|| Problem::no_queue(name.as_str()))?;
         let policy = Policy {
             closed: false,
             ..managed.policy.clone()
         };
-        Ok((policy, managed.notes.clone()))
+        Ok((policy, managed.annotations.clone()))
     };
     for _ in 0..ATTEMPTS_MAX {
-        if std::mem::replace(&mut waits, true) {
+        if std::mem::replace(&mut should_wait, true) {
             sleep(REOPEN_INTERVAL).await;
         }
         match update(local, name, open).await {

@@ -2,7 +2,7 @@
 
 use trellis_api::{
     Problem, Request,
-    fields::within,
+    fields::check_range,
     queues::{QueueSummary, Queues, Sort},
     routes,
     tokens::Access,
@@ -19,7 +19,7 @@ pub(crate) async fn list(
     request: Request<routes::ListQueues>,
 ) -> Result<Queues, Problem> {
     let Request { query, .. } = request;
-    let limit = within("limit", query.limit.unwrap_or(LIMIT_MAX), 1..=LIMIT_MAX)?;
+    let limit = check_range("limit", query.limit.unwrap_or(LIMIT_MAX), 1..=LIMIT_MAX)?;
     let order = match query.sort {
         None | Some(Sort::Name) => QueueOrder::Name,
         Some(Sort::Backlog) => QueueOrder::Backlog,
@@ -28,25 +28,30 @@ pub(crate) async fn list(
     };
     let limit = limit as usize;
     let node = cx.local.node()?;
-    let own = async {
+    let local_page = async {
         cx.local.catch_up().await?;
         let (node, push, caller) = (node.clone(), cx.local.push()?.clone(), cx.caller.clone());
         let reading = tokio::task::spawn_blocking(move || {
             let may_read = |queue: &str| caller.may(Permission::Queue(Access::Read, queue));
-            let keep_troubled = |queues: &mut Vec<QueueSummary>| {
+            let retain_needing_attention = |queues: &mut Vec<QueueSummary>| {
                 queues.retain(|queue| queue.managed || queue.ready > 0);
                 add_statuses(&node, &push, queues);
-                queues.retain(|queue| queue.status.as_ref().is_some_and(|it| it.needs_attention));
+                queues.retain(|queue| {
+                    queue
+                        .status
+                        .as_ref()
+                        .is_some_and(|status| status.needs_attention)
+                });
             };
             let filter = QueueFilter {
                 prefix: &query.prefix,
                 after: &query.cursor,
-                seen: (!may_read("*")).then_some(&may_read as &dyn Fn(&str) -> bool),
-                narrow: query
+                visible: (!may_read("*")).then_some(&may_read as &dyn Fn(&str) -> bool),
+                retain: query
                     .needs_attention
-                    .then_some(&keep_troubled as &dyn Fn(&mut Vec<QueueSummary>)),
+                    .then_some(&retain_needing_attention as &dyn Fn(&mut Vec<QueueSummary>)),
             };
-            let mut page = node.members().queues(filter, order, limit);
+            let mut page = node.cluster().queues(filter, order, limit);
             if !query.needs_attention {
                 add_statuses(&node, &push, &mut page.queues);
             }
@@ -54,11 +59,12 @@ pub(crate) async fn list(
         });
         reading.await.map_err(|_| Problem::unexpected())
     };
-    let (own, (found, silent_groups)) = tokio::join!(own, cx.other_groups(GROUP_TIMEOUT));
-    let mut all = own?;
+    let (local_page, (found, silent_groups)) =
+        tokio::join!(local_page, cx.query_other_groups(GROUP_TIMEOUT));
+    let mut all = local_page?;
     found
         .into_iter()
-        .for_each(|page| all.add(page, order, limit));
+        .for_each(|page| all.merge(page, order, limit));
     let QueuePage {
         totals,
         queues,

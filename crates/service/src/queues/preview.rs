@@ -4,7 +4,7 @@
 //! the change.
 
 use trellis_api::{Problem, Request, queues::Preview, routes};
-use trellis_push::{Notes, Secret};
+use trellis_push::{Annotations, Secret};
 use trellis_queue::managed::{Policy, SetQueue};
 use trellis_types::{Seconds, limits};
 
@@ -16,7 +16,7 @@ use super::{
 use crate::context::Context;
 
 /// A retention typed in the wrong unit also discards the messages that are not quite old enough yet.
-const SOON: Seconds = Seconds(60);
+const EXPIRY_LOOKAHEAD: Seconds = Seconds(60);
 
 pub(crate) async fn preview(
     cx: &Context<'_>,
@@ -31,7 +31,7 @@ pub(crate) async fn preview(
     let managed = view.and_then(|view| view.managed);
     let before = managed.as_ref().map(|managed| managed.policy.clone());
     let before = before.unwrap_or_default();
-    let (policy, notes) = change::apply(
+    let (policy, annotations) = change::apply(
         cx.local,
         &name,
         managed.as_ref(),
@@ -50,24 +50,25 @@ pub(crate) async fn preview(
             ..policy.clone()
         },
         salt: 0,
-        notes,
+        annotations,
     };
     cx.local
         .read_local(|replica| replica.machine.check_set_queue(&set))??;
     let mut same_headers = false;
     if let Some(consumer) = &change.consumer {
         let valid = consumer::validate(cx.local, &name, consumer).await?;
-        let mut notes = Notes::read(&set.notes);
-        let current = notes.consumer.as_ref();
-        same_headers = current.is_some_and(|it| Some(&it.headers) == valid.1.as_ref());
+        let mut annotations = Annotations::read(&set.annotations);
+        let current = annotations.consumer.as_ref();
+        same_headers = current.is_some_and(|value| Some(&value.headers) == valid.1.as_ref());
         // The consumer needs memory of its own.
         let secret = Secret::random();
-        consumer::set_consumer(&mut notes, &mut set.policy, consumer, &valid, &secret);
-        set.notes = notes.to_bytes().into();
+        consumer::set_consumer(&mut annotations, &mut set.policy, consumer, &valid, &secret);
+        set.annotations = annotations.to_bytes().into();
         cx.local
             .read_local(|replica| replica.machine.check_set_queue(&set))??;
     }
-    let starts_dropping = managed.is_some() && !before.drops_failures() && policy.drops_failures();
+    let starts_dropping =
+        managed.is_some() && !before.drops_exhausted() && policy.drops_exhausted();
     let is_shorter = |new: &Seconds| before.retention.is_none_or(|old| new.0 < old.0);
     let retention = policy.retention.filter(is_shorter);
     let history_limits = |policy: &Policy| {
@@ -79,14 +80,14 @@ pub(crate) async fn preview(
     let (old, new) = (history_limits(&before), history_limits(&policy));
     let has_less_history = new.0 < old.0 || new.1 < old.1;
     let counted = cx.local.read_linearizable(move |replica| {
-        let (machine, soon) = (replica.machine, replica.now.after(SOON));
-        let expiring = |at| retention.map_or(0, |it| machine.expiring(&name, it, at));
+        let (machine, soon) = (replica.machine, replica.now.after(EXPIRY_LOOKAHEAD));
+        let expiring = |at| retention.map_or(0, |value| machine.count_expired(&name, value, at));
         let discards = expiring(replica.now);
         Preview {
             discards,
             discards_soon: expiring(soon).saturating_sub(discards),
             discards_history: match has_less_history {
-                true => machine.history_beyond(&name, &policy, soon),
+                true => machine.count_history_over_limits(&name, &policy, soon),
                 false => 0,
             },
             starts_dropping,

@@ -6,7 +6,7 @@ use trellis_api::{
     settings::Settings,
     tokens::Access,
 };
-use trellis_push::{Kind, Notes, url_without_credentials};
+use trellis_push::{Annotations, DeliveryKind, url_without_credentials};
 use trellis_queue::managed::QueueView;
 use trellis_types::Timestamp;
 
@@ -23,7 +23,7 @@ pub(crate) fn queue(
     now: Timestamp,
 ) -> Queue {
     let managed = view.managed.as_ref();
-    let mut consumer = managed.and_then(|managed| consumer(&managed.notes));
+    let mut consumer = managed.and_then(|managed| consumer(&managed.annotations));
     if let Some(consumer) = &mut consumer
         && !caller.may(Permission::Queue(Access::Admin, view.name.as_str()))
     {
@@ -32,7 +32,9 @@ pub(crate) fn queue(
     // The circuit breaker is local to this node.
     if let (Some(consumer), Ok(push)) = (&mut consumer, local.push()) {
         consumer.last_error = push.last_error(&view.name);
-        consumer.rests_s = push.rests(&view.name).map(|left| left.as_secs().max(1));
+        consumer.rests_s = push
+            .breaker_pause_remaining(&view.name)
+            .map(|left| left.as_secs().max(1));
     }
     let names = std::slice::from_ref(&view.name);
     let status = local
@@ -49,7 +51,7 @@ pub(crate) fn queue(
         settings: managed.map(|managed| Settings::from(&managed.policy)),
         consumer,
         sqs: managed.and_then(|managed| sqs_settings(&view.name, managed)),
-        dead_letter_sources: Some(managed.map_or(0, |managed| managed.feeders)),
+        dead_letter_sources: Some(managed.map_or(0, |managed| managed.dead_letter_sources)),
         ready: view.ready,
         delayed: view.delayed,
         in_flight: view.in_flight,
@@ -65,15 +67,15 @@ pub(crate) fn queue(
 }
 
 /// The consumer in a queue's notes; `None` if any worker may pull.
-pub(crate) fn consumer(notes: &[u8]) -> Option<Consumer> {
-    let consumer = Notes::read(notes).consumer?;
+pub(crate) fn consumer(annotations: &[u8]) -> Option<Consumer> {
+    let consumer = Annotations::read(annotations).consumer?;
     Some(Consumer {
         kind: match consumer.kind {
-            Kind::Url => ConsumerKind::Url,
-            Kind::Function => ConsumerKind::Function,
-            Kind::Pull | Kind::Unknown => ConsumerKind::Pull,
+            DeliveryKind::Url => ConsumerKind::Url,
+            DeliveryKind::Function => ConsumerKind::Function,
+            DeliveryKind::Pull | DeliveryKind::Unknown => ConsumerKind::Pull,
         },
-        outage_grace_s: (consumer.kind == Kind::Url).then(|| consumer.outage_grace()),
+        outage_grace_s: (consumer.kind == DeliveryKind::Url).then(|| consumer.outage_grace()),
         headers: consumer.headers.names(),
         id_prefix: Some(consumer.id_prefix).filter(|prefix| !prefix.is_empty()),
         last_error: None,

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use trellis_api::{
-    Code, Precondition, Problem, Request, fields::within, queues::Queue, routes, sqs::has_fifo_name,
+    Code, Precondition, Problem, Request, fields::check_range, queues::Queue, routes,
+    sqs::has_fifo_name,
 };
-use trellis_push::Notes;
+use trellis_push::Annotations;
 use trellis_queue::{
     LEVEL_3,
-    managed::{ManagedView, Policy, QueueView, Refusal, SetQueue},
+    managed::{ManagedView, Policy, QueueError, QueueView, SetQueue},
 };
 use trellis_types::{Seconds, Timestamp, TubeName};
 
@@ -75,11 +76,11 @@ pub(crate) async fn patch(
         body,
         ..
     } = request;
-    let adapt = |managed: Option<&ManagedView>| match managed {
+    let merge = |managed: Option<&ManagedView>| match managed {
         Some(_) => change::apply(cx.local, &name, managed, &body, Omitted::Kept),
         None => Err(Problem::no_queue(name.as_str())),
     };
-    change(cx.local, cx.caller, &name, precondition, adapt).await
+    change(cx.local, cx.caller, &name, precondition, merge).await
 }
 
 /// A new dead-letter queue must be in the same group, must accept this source, and the caller must be allowed to send
@@ -97,9 +98,10 @@ pub fn check_dead_letter_queue(
     {
         caller.check_send(queue.as_str())?;
         check_same_group(local, name, "dead_letter_queue", queue)?;
-        let notes = local.read_local(|replica| replica.machine.notes(queue).cloned())?;
-        let allowed = Notes::read(&notes.unwrap_or_default()).allowed_sources;
-        if allowed.is_some_and(|allowed| !allowed.iter().any(|it| it == name.as_str())) {
+        let annotations =
+            local.read_local(|replica| replica.machine.annotations(queue).cloned())?;
+        let allowed = Annotations::read(&annotations.unwrap_or_default()).allowed_sources;
+        if allowed.is_some_and(|allowed| !allowed.iter().any(|source| source == name.as_str())) {
             let detail =
                 format!("the RedriveAllowPolicy of {queue} does not allow {name} as a source");
             return Err(Problem::contradiction("dead_letter_queue", &detail));
@@ -117,7 +119,7 @@ pub(super) fn check_fifo(
     let was_fifo = |before: &ManagedView| {
         has_fifo_name(name)
             && before.policy.per_key.ordered
-            && Notes::read(&before.notes).sqs.is_some()
+            && Annotations::read(&before.annotations).sqs.is_some()
     };
     match !policy.per_key.ordered && before.is_some_and(was_fifo) {
         true => Err(Problem::contradiction(
@@ -145,11 +147,11 @@ async fn change(
     let changed = update(local, name, |managed| {
         let version = managed.map_or(0, |managed| managed.version);
         precondition.check(version)?;
-        let (policy, notes) = modify(managed)?;
+        let (policy, annotations) = modify(managed)?;
         check_dead_letter_queue(local, caller, name, managed, &policy)?;
         check_fifo(name, managed, &policy)?;
         check_level(local, &policy)?;
-        Ok((policy, notes))
+        Ok((policy, annotations))
     });
     changed.await?;
     // A node replies only after it has applied the command, so a local read sees it.
@@ -179,20 +181,20 @@ pub async fn update_queue<E: From<Problem>>(
     for _ in 0..ATTEMPTS_MAX {
         let (view, _) = local.queue(name).await?;
         let managed = view.and_then(|view| view.managed);
-        let (policy, notes) = modify(managed.as_ref())?;
+        let (policy, annotations) = modify(managed.as_ref())?;
         let set = SetQueue {
             tube: name.clone(),
             version: Some(managed.map_or(0, |managed| managed.version)),
             policy,
             salt: rand::random(),
-            notes,
+            annotations,
         };
         match local.execute(set).await {
             Err(problem) if problem.code() == Code::Conflict => {}
-            done => return done.map(drop).map_err(E::from),
+            result => return result.map(drop).map_err(E::from),
         }
     }
-    Err(Problem::from(Refusal::Conflict(0)).into())
+    Err(Problem::from(QueueError::Conflict(0)).into())
 }
 
 pub(crate) async fn pause(
@@ -202,7 +204,7 @@ pub(crate) async fn pause(
     let Request {
         path: name, body, ..
     } = request;
-    let seconds = within("for_s", body.for_s.unwrap_or(u32::MAX), 1..=u32::MAX)?;
+    let seconds = check_range("for_s", body.for_s.unwrap_or(u32::MAX), 1..=u32::MAX)?;
     cx.local.pause(&name, Seconds(seconds)).await
 }
 

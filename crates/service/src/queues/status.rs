@@ -7,8 +7,8 @@ use trellis_api::{
     status::{QueueCondition, QueueStatus},
 };
 use trellis_node::Node;
-use trellis_push::{Kind, Notes, Outgoing, Push};
-use trellis_queue::managed::{Activity, MessageView, Obstacle, Phase, Refusal};
+use trellis_push::{Annotations, DeliveryKind, OutgoingMode, Push};
+use trellis_queue::managed::{DeliveryBlocker, MessageView, Phase, QueueActivity, QueueError};
 use trellis_types::{Timestamp, TubeName};
 
 /// Limits how long one read blocks `apply`.
@@ -19,20 +19,20 @@ const WORKER_GAP_S: u64 = 10;
 const TIMED_PAUSE_MAX_S: u64 = 365 * 86_400;
 
 /// What this node knows about the webhook of a queue, beyond the replicated settings.
-struct Sender {
-    outgoing: Outgoing,
+struct WebhookState {
+    outgoing: OutgoingMode,
     error: Option<String>,
 }
 
 /// Returns the status of each queue that still exists, as this node has applied it.
 pub(crate) fn statuses(node: &Node, push: &Push, names: &[TubeName]) -> Vec<Option<QueueStatus>> {
     let (clock, outgoing) = (
-        node.core().cluster_time().unwrap_or_default(),
+        node.data_plane().cluster_time().unwrap_or_default(),
         push.outgoing(),
     );
     let mut statuses = Vec::with_capacity(names.len());
     for names in names.chunks(QUEUES_PER_READ) {
-        let read = node.core().look(|machine| {
+        let read = node.data_plane().with_machine(|machine| {
             let now = clock.max(machine.now());
             (
                 names
@@ -48,8 +48,8 @@ pub(crate) fn statuses(node: &Node, push: &Push, names: &[TubeName]) -> Vec<Opti
             let activity = activity?;
             let managed = activity.queue.managed.as_ref();
             let error =
-                managed.and_then(|it| push.current_error(&activity.queue.name, it.totals.done));
-            Some(status(&activity, &Sender { outgoing, error }, now))
+                managed.and_then(|view| push.current_error(&activity.queue.name, view.totals.done));
+            Some(status(&activity, &WebhookState { outgoing, error }, now))
         }));
     }
     statuses
@@ -66,7 +66,11 @@ pub(crate) fn add_statuses(node: &Node, push: &Push, queues: &mut [QueueSummary]
     }
 }
 
-fn new(code: QueueCondition, needs_attention: bool, detail: impl Into<String>) -> QueueStatus {
+fn new_status(
+    code: QueueCondition,
+    needs_attention: bool,
+    detail: impl Into<String>,
+) -> QueueStatus {
     QueueStatus {
         code,
         detail: detail.into(),
@@ -75,124 +79,130 @@ fn new(code: QueueCondition, needs_attention: bool, detail: impl Into<String>) -
 }
 
 /// What stops deliveries comes first, because a full queue is usually its result.
-fn status(activity: &Activity, sender: &Sender, now: Timestamp) -> QueueStatus {
+fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp) -> QueueStatus {
     let queue = &activity.queue;
     if queue
         .managed
         .as_ref()
         .is_some_and(|managed| managed.deleting)
     {
-        return new(
+        return new_status(
             QueueCondition::Deleting,
             false,
             "The queue is being deleted.",
         );
     }
-    let stopped = pause(activity)
-        .or_else(|| webhook(activity, sender))
-        .or_else(|| limit(activity.obstacle.as_ref()?, now).into())
-        .or_else(|| missing_workers(activity, now));
-    match (stopped, activity.refusal.map(refusal)) {
-        (Some(stopped), Some(refused)) => new(
+    let stopped = pause_status(activity)
+        .or_else(|| webhook_status(activity, webhook_state))
+        .or_else(|| limit_status(activity.blocker.as_ref()?, now).into())
+        .or_else(|| no_workers_status(activity, now));
+    match (stopped, activity.send_error.map(send_error_status)) {
+        (Some(stopped), Some(refused)) => new_status(
             stopped.code,
             stopped.needs_attention || refused.needs_attention,
             format!("{} {}", stopped.detail, refused.detail),
         ),
         (Some(status), None) | (None, Some(status)) => status,
-        (None, None) if queue.ready + queue.in_flight > 0 => new(
+        (None, None) if queue.ready + queue.in_flight > 0 => new_status(
             QueueCondition::Active,
             false,
             "Messages are being delivered.",
         ),
-        (None, None) if queue.delayed > 0 => new(
+        (None, None) if queue.delayed > 0 => new_status(
             QueueCondition::Idle,
             false,
             "No message is ready, but some are delayed or await a retry.",
         ),
-        (None, None) => new(QueueCondition::Idle, false, "No message is ready."),
+        (None, None) => new_status(QueueCondition::Idle, false, "No message is ready."),
     }
 }
 
-fn pause(activity: &Activity) -> Option<QueueStatus> {
+fn pause_status(activity: &QueueActivity) -> Option<QueueStatus> {
     let detail = match activity.queue.paused? {
-        left @ ..TIMED_PAUSE_MAX_S => format!("Delivery is paused for another {left} s."),
+        remaining_s @ ..TIMED_PAUSE_MAX_S => {
+            format!("Delivery is paused for another {remaining_s} s.")
+        }
         _ => "Delivery is paused until the queue is resumed.".to_owned(),
     };
-    Some(new(
+    Some(new_status(
         QueueCondition::Paused,
         activity.queue.ready > 0,
         detail,
     ))
 }
 
-fn webhook(activity: &Activity, sender: &Sender) -> Option<QueueStatus> {
+fn webhook_status(activity: &QueueActivity, webhook_state: &WebhookState) -> Option<QueueStatus> {
     let queue = &activity.queue;
-    let notes = Some(&queue.managed.as_ref()?.notes).filter(|notes| !notes.is_empty())?;
-    let consumer = Notes::read(notes)
+    let annotations =
+        Some(&queue.managed.as_ref()?.annotations).filter(|annotations| !annotations.is_empty())?;
+    let consumer = Annotations::read(annotations)
         .consumer
-        .filter(|it| it.kind == Kind::Url)?;
+        .filter(|stored| stored.kind == DeliveryKind::Url)?;
     if let Some(reason) = consumer.stopped {
         let detail =
             format!("The webhook is stopped because {reason}. Set it again to restart it.");
-        return Some(new(QueueCondition::ReceiverStopped, true, detail));
+        return Some(new_status(QueueCondition::ReceiverStopped, true, detail));
     }
-    let paused = match sender.outgoing {
-        Outgoing::On => None,
-        Outgoing::Paused => Some("All webhooks are paused"),
-        Outgoing::Restored => Some("All webhooks are paused after a restore"),
+    let paused = match webhook_state.outgoing {
+        OutgoingMode::On => None,
+        OutgoingMode::Paused => Some("All webhooks are paused"),
+        OutgoingMode::Restored => Some("All webhooks are paused after a restore"),
     };
     if let Some(paused) = paused {
         let detail = format!("{paused}. Start them with `trellis outgoing resume`.");
-        return Some(new(QueueCondition::OutgoingPaused, true, detail));
+        return Some(new_status(QueueCondition::OutgoingPaused, true, detail));
     }
     // This applies to an empty queue too, whose messages may all have been dropped.
-    let error = sender.error.as_ref()?;
+    let error = webhook_state.error.as_ref()?;
     let detail = format!("The webhook receiver is failing ({error}).");
-    Some(new(QueueCondition::ReceiverFailing, true, detail))
+    Some(new_status(QueueCondition::ReceiverFailing, true, detail))
 }
 
-fn limit(obstacle: &Obstacle, now: Timestamp) -> QueueStatus {
-    match obstacle {
-        Obstacle::Concurrency(limit) => {
+fn limit_status(delivery_blocker: &DeliveryBlocker, now: Timestamp) -> QueueStatus {
+    match delivery_blocker {
+        DeliveryBlocker::Concurrency(limit) => {
             let detail = format!("The queue is at its concurrency limit of {limit}.");
-            new(QueueCondition::ConcurrencyLimited, false, detail)
+            new_status(QueueCondition::ConcurrencyLimited, false, detail)
         }
-        Obstacle::Rate(rate) => {
+        DeliveryBlocker::Rate(rate) => {
             let detail = format!(
                 "The queue is at its rate limit of {} per {} s.",
-                rate.starts, rate.per.0
+                rate.deliveries, rate.per.0
             );
-            new(QueueCondition::RateLimited, false, detail)
+            new_status(QueueCondition::RateLimited, false, detail)
         }
-        Obstacle::Key { key, behind } => {
-            let is_retrying = behind.as_ref().is_some_and(|it| it.phase == Phase::Delayed);
-            let behind = behind
+        DeliveryBlocker::Key { key, blocked_by } => {
+            let is_retrying = blocked_by
                 .as_ref()
-                .map_or_else(|| "an earlier message".to_owned(), |it| blocker(it, now));
-            new(
+                .is_some_and(|message| message.phase == Phase::Delayed);
+            let blocked_by = blocked_by.as_ref().map_or_else(
+                || "an earlier message".to_owned(),
+                |message| describe_blocker(message, now),
+            );
+            new_status(
                 QueueCondition::BlockedByKey,
                 is_retrying,
-                format!("Key {key:?} is blocked behind {behind}."),
+                format!("Key {key:?} is blocked behind {blocked_by}."),
             )
         }
     }
 }
 
-fn blocker(message: &MessageView, now: Timestamp) -> String {
+fn describe_blocker(message: &MessageView, now: Timestamp) -> String {
     let id = message_id(message.job);
     if message.phase == Phase::InFlight {
         return format!("{id}, which is in flight");
     }
-    let left = message
+    let remaining_s = message
         .until
         .map_or(0, |until| until.ms_since(now).div_ceil(1_000));
     match message.error.as_str() {
-        "" => format!("{id}, which is retried in {left} s"),
-        error => format!("{id}, which failed ({error}) and is retried in {left} s"),
+        "" => format!("{id}, which is retried in {remaining_s} s"),
+        error => format!("{id}, which failed ({error}) and is retried in {remaining_s} s"),
     }
 }
 
-fn missing_workers(activity: &Activity, now: Timestamp) -> Option<QueueStatus> {
+fn no_workers_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
     let queue = &activity.queue;
     let was_active = activity.last_reserved != Timestamp(0)
         && now.seconds_since(activity.last_reserved) < WORKER_GAP_S;
@@ -201,16 +211,20 @@ fn missing_workers(activity: &Activity, now: Timestamp) -> Option<QueueStatus> {
     }
     if queue.ready <= activity.ready_dead_letters {
         let detail = "The queue holds dead letters of other queues.";
-        return Some(new(QueueCondition::HoldsDeadLetters, false, detail));
+        return Some(new_status(QueueCondition::HoldsDeadLetters, false, detail));
     }
     let age = queue.oldest.map_or(0, |sent| now.seconds_since(sent));
     let detail = "Messages are ready, but no worker is taking them.";
-    Some(new(QueueCondition::NoWorkers, age >= WORKER_GAP_S, detail))
+    Some(new_status(
+        QueueCondition::NoWorkers,
+        age >= WORKER_GAP_S,
+        detail,
+    ))
 }
 
-fn refusal(refusal: Refusal) -> QueueStatus {
+fn send_error_status(refusal: QueueError) -> QueueStatus {
     match refusal {
-        Refusal::Closed => new(
+        QueueError::Closed => new_status(
             QueueCondition::Closed,
             false,
             "The queue is closed to new messages.",
@@ -220,7 +234,7 @@ fn refusal(refusal: Refusal) -> QueueStatus {
                 "New messages are refused: {}.",
                 Problem::from(refusal).detail()
             );
-            new(QueueCondition::Full, true, detail)
+            new_status(QueueCondition::Full, true, detail)
         }
     }
 }

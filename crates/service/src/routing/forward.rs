@@ -9,7 +9,7 @@ use trellis_api::{
     delivery::{Lease, Release, Settle},
     routes::{self, OperationId},
 };
-use trellis_node::{ForwardError, ForwardedResponse, Unanswered};
+use trellis_node::{ForwardError, ForwardedResponse, SubmitError};
 use trellis_types::{GroupId, TubeName};
 
 use super::link;
@@ -28,22 +28,22 @@ const REASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An authorized request that any group can execute.
-pub(crate) struct Call<'a> {
+pub(crate) struct AuthorizedRequest<'a> {
     pub(crate) cx: Context<'a>,
     pub(crate) id: OperationId,
     pub(crate) route: &'static Route,
     pub(crate) params: Params<'a>,
 }
 
-impl Call<'_> {
+impl AuthorizedRequest<'_> {
     /// Executes the request in this group.
     pub(crate) async fn execute(&self) -> RawResponse {
-        let entry = AuditEntry::of_request(&self.cx, self.id, self.route, &self.params);
+        let entry = AuditEntry::for_request(&self.cx, self.id, self.route, &self.params);
         let response = dispatch::execute(&self.cx, self.id, &self.params)
             .await
             .unwrap_or_else(Into::into);
         if let Some(entry) = entry {
-            entry.respond(self.id, &response);
+            entry.finish_response(self.id, &response);
         }
         response
     }
@@ -136,7 +136,7 @@ impl Forwarding<'_> {
             // "Not found" is final only if the name is not being reassigned and this node's table is current.
             let is_final = response.status() != StatusCode::NOT_FOUND
                 || self.local.routing().is_none_or(|(_, table)| {
-                    table.version >= version && table.taker(queue) == Some(owner)
+                    table.version >= version && table.put_target(queue) == Some(owner)
                 });
             if is_final || start.elapsed() >= REASSIGNMENT_TIMEOUT {
                 return response;
@@ -148,28 +148,28 @@ impl Forwarding<'_> {
     async fn forward(&self, group: GroupId) -> Result<(RawResponse, u64), Problem> {
         let request = link::encode_request(self.caller, self.raw);
         let queue = TubeName::parse(self.queue.as_bytes()).ok();
-        let incoming = match self.local.node()?.members().forward(group, request).await {
+        let incoming = match self.local.node()?.cluster().forward(group, request).await {
             Ok(incoming) => incoming,
             Err(error) => {
                 // A settlement or a lease may have been lost between the groups (docs/adr/0015).
                 let is_lost = self.kind == RequestKind::Settle
-                    || (self.kind == RequestKind::Pull && error == ForwardError::Unknown);
+                    || (self.kind == RequestKind::Pull && error == ForwardError::OutcomeUnknown);
                 if let Some(queue) = queue.filter(|_| is_lost) {
                     self.local.report_incident(&queue);
                 }
                 return Err(forward_problem(group, error));
             }
         };
-        let version = incoming.head().version;
+        let version = incoming.head().routing_version;
         let response = match queue.filter(|_| self.kind == RequestKind::Pull) {
             Some(queue) => self.receive_pulled(group, &queue, incoming).await?,
             None => {
                 let permit = self
                     .local
-                    .reserve_memory(self.queue, length_of(&incoming))
+                    .reserve_memory(self.queue, body_bytes(&incoming))
                     .await;
                 // The other group has executed the request.
-                let permit = permit.map_err(|_| command_problem(Unanswered::Unknown))?;
+                let permit = permit.map_err(|_| command_problem(SubmitError::OutcomeUnknown))?;
                 link::receive_response(incoming, permit).await?
             }
         };
@@ -194,7 +194,7 @@ impl Forwarding<'_> {
         let guard = LeaseGuard::new(self.local, queue, true);
         let overload = match self
             .local
-            .reserve_delivery_memory(queue, length_of(&incoming))
+            .reserve_delivery_memory(queue, body_bytes(&incoming))
             .await
         {
             Ok(permit) => {
@@ -207,22 +207,22 @@ impl Forwarding<'_> {
         // An earlier release does not name the leases.
         let leases = incoming.head().leases.clone();
         let leases = leases
-            .ok_or_else(|| command_problem(Unanswered::Unknown))?
+            .ok_or_else(|| command_problem(SubmitError::OutcomeUnknown))?
             .ids;
         drop(incoming);
         if !leases.is_empty() {
             let release = release_request(queue, leases.into_iter().map(Lease).collect());
             let release = link::encode_request(&Caller::node(), &release.encode());
             // If this fails, the leases expire, and the guard keeps that from counting.
-            let _ = self.local.node()?.members().forward(group, release).await;
+            let _ = self.local.node()?.cluster().forward(group, release).await;
         }
         Err(overload)
     }
 }
 
 /// A forwarded response counts against the same memory budget as a local one.
-fn length_of(response: &ForwardedResponse) -> usize {
-    usize::try_from(response.head().length).unwrap_or(usize::MAX)
+fn body_bytes(response: &ForwardedResponse) -> usize {
+    usize::try_from(response.head().body_bytes).unwrap_or(usize::MAX)
 }
 
 /// The request that returns leases without a failure.

@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use trellis_api::{Code, Problem, RawRequest, RawResponse};
 use trellis_node::{
-    ForwardedResponse, GrantedLeases, HttpHeader, PassedAnswer, PassedRequest, Unanswered,
+    ForwardedChunk, ForwardedRequest, ForwardedResponse, GrantedLeases, HttpHeader, SubmitError,
 };
 
 use crate::{
@@ -11,36 +11,36 @@ use crate::{
     overload::Overload,
 };
 
-pub(crate) fn encode_request(caller: &Caller, raw: &RawRequest) -> PassedRequest {
+pub(crate) fn encode_request(caller: &Caller, raw: &RawRequest) -> ForwardedRequest {
     let headers = RawRequest::HEADERS
         .into_iter()
         .filter_map(|name| Some(encode_header((&name, raw.headers.get(&name)?))));
-    PassedRequest {
+    ForwardedRequest {
         method: raw.method.to_string(),
-        address: raw.target.clone(),
+        target: raw.target.clone(),
         headers: headers.collect(),
         body: raw.body.clone(),
         caller: Some(caller.to_peer()),
     }
 }
 
-pub(crate) fn decode_request(request: PassedRequest) -> Option<(Caller, RawRequest)> {
+pub(crate) fn decode_request(request: ForwardedRequest) -> Option<(Caller, RawRequest)> {
     let raw = RawRequest {
         method: request.method.parse().ok()?,
-        target: request.address,
+        target: request.target,
         headers: decode_headers(&request.headers)?,
         body: request.body,
     };
     Some((Caller::from_peer(request.caller?)?, raw))
 }
 
-pub(crate) fn encode_response(response: RawResponse) -> PassedAnswer {
-    PassedAnswer {
+pub(crate) fn encode_response(response: RawResponse) -> ForwardedChunk {
+    ForwardedChunk {
         status: response.status().as_u16().into(),
         headers: response.headers().iter().map(encode_header).collect(),
         // Makes the sender try another node of this group. Overload goes back to the client, so that it backs off.
-        away: problem_of(&response).is_some_and(|problem| {
-            problem.code() == Code::NotServing && !Overload::caused(&problem)
+        not_serving: problem_of(&response).is_some_and(|problem| {
+            problem.code() == Code::NotServing && !Overload::is_overload(&problem)
         }),
         leases: response
             .extensions()
@@ -49,7 +49,7 @@ pub(crate) fn encode_response(response: RawResponse) -> PassedAnswer {
                 ids: leases.iter().map(|lease| lease.0.clone()).collect(),
             }),
         body: response.into_body(),
-        ..PassedAnswer::default()
+        ..ForwardedChunk::default()
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn receive_response(
     let body = incoming
         .body()
         .await
-        .ok_or_else(|| command_problem(Unanswered::Unknown))?;
+        .ok_or_else(|| command_problem(SubmitError::OutcomeUnknown))?;
     *response.body_mut() = permit.attach(body);
     Ok(response)
 }
@@ -109,8 +109,8 @@ mod tests {
 
     #[test]
     fn overload_is_not_retried_on_the_other_nodes_of_a_group() {
-        let is_away = |problem: Problem| encode_response(problem.into()).away;
-        assert!(is_away(Problem::new(Code::NotServing, "starting")));
-        assert!(!is_away(Overload::Responses.refuse(&"a test")));
+        let is_not_serving = |problem: Problem| encode_response(problem.into()).not_serving;
+        assert!(is_not_serving(Problem::new(Code::NotServing, "starting")));
+        assert!(!is_not_serving(Overload::Responses.refuse(&"a test")));
     }
 }

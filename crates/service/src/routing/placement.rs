@@ -24,12 +24,12 @@ pub fn check_same_group(
     let Some((_, table)) = local.routing() else {
         return Ok(());
     };
-    let (own, others) = (table.next_owner(queue), table.next_owner(other));
-    if own == others {
+    let (queue_group, other_group) = (table.next_owner(queue), table.next_owner(other));
+    if queue_group == other_group {
         return Ok(());
     }
     let detail = format!(
-        "{queue} belongs to group {own} and {other} to group {others}, but messages cannot move between groups: \
+        "{queue} belongs to group {queue_group} and {other} to group {other_group}, but messages cannot move between groups: \
          delete the empty queue, assign its name to the other's group (`trellis tubes place`), and create it again"
     );
     Err(Problem::contradiction(field, &detail))

@@ -7,15 +7,15 @@ use trellis_api::{
     Code, Problem, QueryParams as _, RawRequest, RawResponse,
     fields::parse_queue,
     routes::OperationId,
-    schedules::{DryRun, own_queue},
+    schedules::{DryRun, schedule_queue_name},
 };
 use trellis_types::{GroupId, TubeName};
 
-use super::{fan_out::GROUP_TIMEOUT, forward::Call, link};
+use super::{fan_out::GROUP_TIMEOUT, forward::AuthorizedRequest, link};
 use crate::schedules::read::find;
 
 /// Executes a request in the group that has the schedule, or that will have it.
-pub(crate) async fn route(call: &Call<'_>, name: &str) -> RawResponse {
+pub(crate) async fn route(call: &AuthorizedRequest<'_>, name: &str) -> RawResponse {
     let Some((home, table)) = call.cx.local.routing() else {
         return call.execute().await;
     };
@@ -31,7 +31,7 @@ pub(crate) async fn route(call: &Call<'_>, name: &str) -> RawResponse {
         return search(call, &groups).await;
     }
 
-    let target = serde_json::from_slice::<Target>(&call.cx.raw.body);
+    let target = serde_json::from_slice::<ScheduleTarget>(&call.cx.raw.body);
     let Some(queue) = target.ok().and_then(|target| target.queue(name)) else {
         // Executing the request reports why it is invalid.
         return call.execute().await;
@@ -43,7 +43,7 @@ pub(crate) async fn route(call: &Call<'_>, name: &str) -> RawResponse {
 }
 
 /// Tries each group until one has the schedule.
-async fn search(call: &Call<'_>, groups: &[GroupId]) -> RawResponse {
+async fn search(call: &AuthorizedRequest<'_>, groups: &[GroupId]) -> RawResponse {
     let (mut missing, mut unavailable) = (None, None);
     for group in groups {
         let (response, _) = call.at_group(*group).await;
@@ -70,7 +70,7 @@ async fn search(call: &Call<'_>, groups: &[GroupId]) -> RawResponse {
 
 /// Checks that only `owner` has a schedule of this name. Two of them would send everything twice.
 async fn check_unique(
-    call: &Call<'_>,
+    call: &AuthorizedRequest<'_>,
     name: &str,
     queue: &TubeName,
     owner: GroupId,
@@ -105,7 +105,7 @@ async fn check_unique(
 }
 
 /// Whether a group has the schedule; `None` if the group is unavailable.
-async fn exists_in(call: &Call<'_>, name: &str, group: GroupId) -> Option<bool> {
+async fn exists_in(call: &AuthorizedRequest<'_>, name: &str, group: GroupId) -> Option<bool> {
     let cx = &call.cx;
     if cx.local.routing()?.0 == group {
         return match find(cx.local, name).await {
@@ -114,7 +114,7 @@ async fn exists_in(call: &Call<'_>, name: &str, group: GroupId) -> Option<bool> 
         };
     }
     let request = link::encode_request(cx.caller, &RawRequest::get(cx.raw.path()));
-    let response = cx.local.node().ok()?.members().forward(group, request);
+    let response = cx.local.node().ok()?.cluster().forward(group, request);
     match timeout(GROUP_TIMEOUT, response)
         .await
         .ok()?
@@ -130,16 +130,16 @@ async fn exists_in(call: &Call<'_>, name: &str, group: GroupId) -> Option<bool> 
 
 /// The fields of a schedule that determine its queue. The owner may run a release that knows other fields.
 #[derive(Deserialize)]
-struct Target {
+struct ScheduleTarget {
     queue: Option<String>,
     url: Option<String>,
 }
 
-impl Target {
+impl ScheduleTarget {
     fn queue(self, name: &str) -> Option<TubeName> {
         match (self.queue, self.url) {
             (Some(queue), None) => parse_queue("queue", &queue).ok(),
-            (None, Some(_)) => own_queue(name).ok(),
+            (None, Some(_)) => schedule_queue_name(name).ok(),
             _ => None,
         }
     }

@@ -4,10 +4,10 @@ use trellis_api::{
     Code, Problem, Request,
     fields::{message_id, parse_queue},
     routes,
-    schedules::{Missed, NewSchedule, Run, Schedule, ScheduleName, own_queue},
+    schedules::{Missed, NewSchedule, Run, Schedule, ScheduleName, schedule_queue_name},
 };
-use trellis_push::{BadTiming, Schedule as StoredSchedule, Template, Timing};
-use trellis_queue::managed::{DocumentKind, DropQueue, Sent};
+use trellis_push::{MessageTemplate, Schedule as StoredSchedule, Timing, TimingError};
+use trellis_queue::managed::{DocumentKind, DropQueue, SendOutcome};
 use trellis_types::{TubeName, limits};
 
 use super::{read::find, render};
@@ -35,8 +35,8 @@ pub(crate) async fn put(
         idempotency_key,
     } = request;
     let push = cx.local.push()?;
-    let now = push.now();
-    let (queue, mut schedule) = parse(&name, &body, push.zone(), now)?;
+    let now = push.unix_time();
+    let (queue, mut schedule) = parse(&name, &body, push.default_zone(), now)?;
     let previous = match find(cx.local, &name).await {
         Ok((previous, version)) => Some((previous, version)),
         Err(problem) if problem.code() == Code::ScheduleNotFound => None,
@@ -45,13 +45,13 @@ pub(crate) async fn put(
     let version = previous.as_ref().map_or(0, |(_, version)| *version);
     let previous = previous.map(|(previous, _)| previous);
     if let Some(previous) = &previous {
-        schedule.replace(previous.clone());
+        schedule.inherit_from(previous.clone());
     }
     // A one-time schedule may have run before its request is retried.
     let is_retry = idempotency_key.is_some()
         && previous
             .as_ref()
-            .is_some_and(|it| it.timing == schedule.timing);
+            .is_some_and(|existing| existing.timing == schedule.timing);
     if schedule.next.is_none() && !is_retry {
         return Err(Problem::new(Code::BadSchedule, "the time is in the past").with_field("at"));
     }
@@ -60,7 +60,7 @@ pub(crate) async fn put(
     if version == 0
         && let Some(refusal) = cx
             .local
-            .read_local(|replica| replica.machine.new_document_refusal(&name, bytes))?
+            .read_local(|replica| replica.machine.new_document_error(&name, bytes))?
     {
         return Err(refusal.into());
     }
@@ -76,20 +76,23 @@ pub(crate) async fn put(
             .await
             .map_err(|problem| problem.with_field("queue"))?,
     }
-    push.begin().await.map_err(command_problem)?;
+    push.init_outgoing().await.map_err(command_problem)?;
     let secret = match &body.url {
         Some(url) => {
             let prepared = put_schedule_queue(cx, &queue, url, previous.as_ref()).await?;
-            let was_pending = previous.as_ref().is_some_and(|it| it.pending_url.is_some());
+            let was_pending = previous
+                .as_ref()
+                .is_some_and(|existing| existing.pending_url.is_some());
             schedule.pending_url = (prepared.has_other_url || was_pending).then(|| url.clone());
             prepared.secret
         }
         None => {
             if previous
                 .as_ref()
-                .is_some_and(|it| it.queue != schedule.queue)
+                .is_some_and(|existing| existing.queue != schedule.queue)
             {
-                mark_schedule_queue(cx.local, &own_queue(&name)?, previous.as_ref()).await?;
+                mark_schedule_queue(cx.local, &schedule_queue_name(&name)?, previous.as_ref())
+                    .await?;
             }
             None
         }
@@ -144,11 +147,12 @@ fn respond(
     now: i64,
 ) -> Schedule {
     let mut response = render::schedule(local, name, schedule, now);
-    if let (Some(cron), Some(asked), Some(used)) = (&new.cron, &new.zone, &response.zone)
+    if let (Some(cron), Some(requested), Some(used)) = (&new.cron, &new.zone, &response.zone)
         && cron.contains("TZ=")
-        && !asked.trim().eq_ignore_ascii_case(used)
+        && !requested.trim().eq_ignore_ascii_case(used)
     {
-        let warning = format!("the time zone {used} in the cron expression overrides {asked:?}");
+        let warning =
+            format!("the time zone {used} in the cron expression overrides {requested:?}");
         response.warnings.push(warning);
     }
     response
@@ -181,21 +185,21 @@ fn parse(
             ));
         }
     };
-    let bad = |error: BadTiming| {
+    let timing_problem = |error: TimingError| {
         let problem = Problem::new(Code::BadSchedule, error.to_string());
         match error {
-            BadTiming::Cron(..) | BadTiming::TooLong(_) | BadTiming::Never(_) => {
+            TimingError::Cron(..) | TimingError::TooLong(_) | TimingError::NeverMatches(_) => {
                 problem.with_field("cron")
             }
-            BadTiming::Zone(_) => problem.with_field("zone"),
+            TimingError::Zone(_) => problem.with_field("zone"),
             // Released clients take this code with the field `at` to mean that the time has passed.
-            BadTiming::At(_) => problem,
+            TimingError::At(_) => problem,
         }
     };
-    let timing = timing.map_err(bad)?;
+    let timing = timing.map_err(timing_problem)?;
     let queue = match (&new.queue, &new.url) {
         (Some(queue), None) => parse_queue("queue", queue)?,
-        (None, Some(_)) => own_queue(name)?,
+        (None, Some(_)) => schedule_queue_name(name)?,
         _ => {
             let detail = "specify exactly one of `queue` and `url`";
             return Err(Problem::contradiction("queue", detail));
@@ -207,13 +211,14 @@ fn parse(
         return Err(Problem::new(Code::TooLarge, detail).with_field("body"));
     }
     let priority = new.priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT);
-    let message = Template::new(body.as_bytes(), priority);
+    let message = MessageTemplate::new(body.as_bytes(), priority);
     let missed = match new.missed {
-        Missed::Once => trellis_push::Missed::Once,
-        Missed::Skip => trellis_push::Missed::Skip,
+        Missed::Once => trellis_push::MissedRunPolicy::Once,
+        Missed::Skip => trellis_push::MissedRunPolicy::Skip,
     };
 
-    let mut schedule = StoredSchedule::new(timing, &queue, message, missed, now).map_err(bad)?;
+    let mut schedule =
+        StoredSchedule::new(timing, &queue, message, missed, now).map_err(timing_problem)?;
 
     schedule.paused = new.paused;
     Ok((queue, schedule))
@@ -228,14 +233,14 @@ pub(crate) async fn delete(
         ..
     } = request;
     let (schedule, version) = find(cx.local, &name).await?;
-    let own = own_queue(&name)?;
-    mark_schedule_queue(cx.local, &own, Some(&schedule)).await?;
+    let own_name = schedule_queue_name(&name)?;
+    mark_schedule_queue(cx.local, &own_name, Some(&schedule)).await?;
     cx.local
         .replace_document(DocumentKind::Schedule, &name, version, None)
         .await?;
-    if schedule.queue == own.as_str() {
+    if schedule.queue == own_name.as_str() {
         let command = DropQueue {
-            tube: own,
+            tube: own_name,
             version: None,
             purge: None,
         };
@@ -268,12 +273,12 @@ pub(crate) async fn resume(
 }
 
 async fn set_paused(local: &LocalQueues, name: &str, paused: bool) -> Result<Schedule, Problem> {
-    let now = local.push()?.now();
+    let now = local.push()?.unix_time();
     let (mut schedule, version) = find(local, name).await?;
     if schedule.paused != paused {
         schedule.paused = paused;
         if !paused {
-            schedule.next = schedule.timing.after(now).unwrap_or_default();
+            schedule.next = schedule.timing.next_after(now).unwrap_or_default();
         }
         local
             .replace_document(
@@ -322,7 +327,7 @@ pub(crate) async fn run(
         }
     };
     let job = match sent {
-        Some(Sent::New(job) | Sent::Duplicate(job)) => Some(job),
+        Some(SendOutcome::New(job) | SendOutcome::Duplicate(job)) => Some(job),
         _ => None,
     };
     Ok(Run {

@@ -2,7 +2,7 @@
 
 use trellis_api::{
     Code, Problem, Request,
-    fields::within,
+    fields::check_range,
     routes,
     schedules::{Schedule, ScheduleName, ScheduleQuery, Schedules},
 };
@@ -23,11 +23,14 @@ pub(crate) async fn list(
     request: Request<routes::ListSchedules>,
 ) -> Result<Schedules, Problem> {
     let Request { query, .. } = request;
-    let limit = within("limit", query.limit.unwrap_or(LIMIT_MAX), 1..=LIMIT_MAX)? as usize;
-    let own = list_local(cx.local, query, limit);
-    let (own, (found, silent)) = tokio::join!(own, cx.other_groups::<Schedules>(GROUP_TIMEOUT));
-    let mut all = own?;
-    for other in found {
+    let limit = check_range("limit", query.limit.unwrap_or(LIMIT_MAX), 1..=LIMIT_MAX)? as usize;
+    let local_page = list_local(cx.local, query, limit);
+    let (local_page, (other_pages, silent_groups)) = tokio::join!(
+        local_page,
+        cx.query_other_groups::<Schedules>(GROUP_TIMEOUT)
+    );
+    let mut all = local_page?;
+    for other in other_pages {
         all.schedules.extend(other.schedules);
         all.schedules.sort_by(|a, b| a.name.cmp(&b.name));
         let more = all.next.is_some() || other.next.is_some() || all.schedules.len() > limit;
@@ -35,7 +38,7 @@ pub(crate) async fn list(
         let last = all.schedules.last().map(|last| last.name.clone());
         all.next = last.filter(|_| more);
     }
-    all.silent_groups = silent;
+    all.silent_groups = silent_groups;
     Ok(all)
 }
 
@@ -44,7 +47,7 @@ async fn list_local(
     query: ScheduleQuery,
     limit: usize,
 ) -> Result<Schedules, Problem> {
-    let now = local.push()?.now();
+    let now = local.push()?.unix_time();
     let found = local.read_linearizable(move |replica| {
         let all = replica.machine.documents(DocumentKind::Schedule);
         let mut names: Vec<_> = all
@@ -91,7 +94,7 @@ pub(crate) async fn show(
         cx.local,
         &name,
         &schedule,
-        cx.local.push()?.now(),
+        cx.local.push()?.unix_time(),
     ))
 }
 
@@ -100,9 +103,11 @@ pub(crate) async fn find(
     local: &LocalQueues,
     name: &str,
 ) -> Result<(StoredSchedule, u64), Problem> {
-    let wanted = name.to_owned();
+    let owned_name = name.to_owned();
     let read = move |replica: &StateView<'_>| {
-        let document = replica.machine.document(DocumentKind::Schedule, &wanted)?;
+        let document = replica
+            .machine
+            .document(DocumentKind::Schedule, &owned_name)?;
         Some((StoredSchedule::read(&document.value)?, document.version))
     };
     let missing = || {

@@ -3,12 +3,12 @@
 use serde_json::value::RawValue;
 use trellis_api::{
     Problem,
-    schedules::{LastStatus, Missed, Schedule, own_queue},
+    schedules::{LastStatus, Missed, Schedule, schedule_queue_name},
 };
-use trellis_push::{Last, Notes, Schedule as StoredSchedule, Timing};
+use trellis_push::{Annotations, LastRun, Schedule as StoredSchedule, Timing};
 use trellis_types::TubeName;
 
-use crate::{calendar::second, local::LocalQueues};
+use crate::{calendar::format_seconds, local::LocalQueues};
 
 /// The number of upcoming run times in a response.
 const NEXT_SHOWN: usize = 5;
@@ -21,7 +21,7 @@ pub(super) fn schedule(
 ) -> Schedule {
     let (cron, zone, at) = match &schedule.timing {
         Timing::Cron { cron, zone } => (Some(cron.clone()), Some(zone.clone()), None),
-        Timing::At { at } => (None, None, Some(second(*at))),
+        Timing::At { at } => (None, None, Some(format_seconds(*at))),
     };
     let next = match schedule.paused {
         true => Vec::new(),
@@ -32,7 +32,7 @@ pub(super) fn schedule(
     // Nodes of the previous release cannot read a list that has this status.
     let failed = failure
         .as_ref()
-        .filter(|it| it.has_failed && local.at_level_3())
+        .filter(|diagnosis| diagnosis.has_failed && local.at_level_3())
         .map(|_| LastStatus::Failed);
     let body = serde_json::from_slice(&schedule.message.body());
     Schedule {
@@ -44,8 +44,8 @@ pub(super) fn schedule(
         body: body.unwrap_or_else(|_| RawValue::NULL.to_owned()),
         priority: schedule.message.priority,
         missed: match schedule.missed {
-            trellis_push::Missed::Once => Missed::Once,
-            trellis_push::Missed::Skip => Missed::Skip,
+            trellis_push::MissedRunPolicy::Once => Missed::Once,
+            trellis_push::MissedRunPolicy::Skip => Missed::Skip,
         },
         paused: schedule.paused,
         next_local: next
@@ -53,10 +53,10 @@ pub(super) fn schedule(
             .filter_map(|time| schedule.timing.local_time(*time))
             .collect(),
         warnings: schedule.timing.warnings(),
-        next: next.into_iter().map(second).collect(),
-        last_at: last.map(|last| second(last.at)),
-        error: failure.map(|it| it.error),
-        last_status: failed.or(last.map(|Last { sent, .. }| match sent {
+        next: next.into_iter().map(format_seconds).collect(),
+        last_at: last.map(|last| format_seconds(last.at)),
+        error: failure.map(|diagnosis| diagnosis.error),
+        last_status: failed.or(last.map(|LastRun { sent, .. }| match sent {
             true => LastStatus::Sent,
             false => LastStatus::Skipped,
         })),
@@ -83,12 +83,12 @@ fn diagnose(
     let state = local.read_local(|replica| {
         let machine = replica.machine;
         (
-            machine.send_refusal(&queue, bytes),
+            machine.send_error(&queue, bytes),
             schedule.failed_since_last_run(machine),
-            machine.notes(&queue).cloned(),
+            machine.annotations(&queue).cloned(),
         )
     });
-    let (refusal, failed, notes) = state.ok()?;
+    let (refusal, failed, annotations) = state.ok()?;
     if let (Some(refusal), Some(next)) = (refusal, schedule.next) {
         return Some(Failure {
             error: format!(
@@ -99,8 +99,8 @@ fn diagnose(
         });
     }
     // A shared queue's totals say nothing about this schedule's messages.
-    let failed = failed.filter(|_| own_queue(name).is_ok_and(|own| own == queue))?;
-    let stopped = Notes::read(&notes?).consumer?.stopped;
+    let failed = failed.filter(|_| schedule_queue_name(name).is_ok_and(|own| own == queue))?;
+    let stopped = Annotations::read(&annotations?).consumer?.stopped;
     let cause = stopped.or_else(|| local.push().ok()?.last_error(&queue));
     let cause = cause.or_else(|| failed.then(|| format!("see the queue {queue}")))?;
     Some(Failure {

@@ -5,7 +5,7 @@ use trellis_api::{
     cluster::{Cluster, Disk, Group, Member},
     routes,
 };
-use trellis_queue::{RoutingTable, Rule};
+use trellis_queue::{RoutingRule, RoutingTable};
 use trellis_types::GroupId;
 
 use crate::{context::Context, routing::fan_out::GROUP_TIMEOUT};
@@ -14,7 +14,7 @@ pub(crate) async fn show(
     cx: &Context<'_>,
     _: Request<routes::ShowCluster>,
 ) -> Result<Cluster, Problem> {
-    let status = cx.local.node()?.members().status();
+    let status = cx.local.node()?.cluster().status();
     let members = status.members.into_iter().map(|member| Member {
         name: member.name,
         id: member.node,
@@ -32,7 +32,7 @@ pub(crate) async fn show(
     });
     let members: Vec<_> = members.collect();
     let mut groups: Vec<_> = cx
-        .each_other_group::<Cluster>(GROUP_TIMEOUT)
+        .query_each_group::<Cluster>(GROUP_TIMEOUT)
         .await
         .into_iter()
         .map(|(group, response)| Group {
@@ -75,7 +75,7 @@ pub(crate) async fn show(
 
 /// The patterns assigned to a group, including those that it shares with others.
 fn patterns(table: &RoutingTable, group: GroupId) -> Vec<String> {
-    let is_assigned = |rule: &&Rule| rule.from.as_ref().unwrap_or(&rule.to).contains(&group);
+    let is_assigned = |rule: &&RoutingRule| rule.from.as_ref().unwrap_or(&rule.to).contains(&group);
     let patterns = table.rules().filter(is_assigned);
     patterns.map(|rule| rule.pattern.clone()).collect()
 }

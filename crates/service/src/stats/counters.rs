@@ -2,55 +2,61 @@
 
 use trellis_api::{
     Problem, Request,
-    fields::within,
+    fields::check_range,
     routes,
     stats::{Key, Keys, Percentiles, Range, Rates, Series, Stats, Step},
 };
 use trellis_node::Histogram;
-use trellis_queue::managed::{History, Span, Totals};
+use trellis_queue::managed::{Resolution, TimeSeries, Totals};
 use trellis_types::{Timestamp, TubeName};
 
 use crate::{calendar::Calendar, context::Context, local::StateView, queues::render};
 
 const KEYS_MAX: usize = 100;
 /// The number of minutes over which rates are averaged.
-const RECENT: u64 = 5;
+const RATE_WINDOW_MINUTES: u64 = 5;
 
 /// The last `count` steps, oldest first, including the current one. Steps without events are not stored.
 fn steps(
-    history: &History,
+    series: &TimeSeries,
     totals: Totals,
-    span: Span,
+    resolution: Resolution,
     count: u64,
     now: Timestamp,
 ) -> Vec<(u64, Totals)> {
-    let present = now.0 / span.ms();
-    let first = (present + 1).saturating_sub(count);
-    let of = |number: u64| {
-        if number == history.now {
-            return totals.since(&history.before);
+    let current = now.0 / resolution.ms();
+    let first = (current + 1).saturating_sub(count);
+    let totals_of = |number: u64| {
+        if number == series.current_bucket {
+            return totals.since(&series.totals_at_start);
         }
-        let step = history
-            .past
+        let step = series
+            .closed
             .binary_search_by_key(&number, |step| step.number);
-        let step = step.ok().and_then(|at| history.past.get(at));
+        let step = step.ok().and_then(|at| series.closed.get(at));
         step.map(|step| step.totals).unwrap_or_default()
     };
-    (first..=present)
-        .map(|number| (number, of(number)))
+    (first..=current)
+        .map(|number| (number, totals_of(number)))
         .collect()
 }
 
 /// [`steps`] for a managed queue.
-pub(super) fn history(
+pub(super) fn queue_steps(
     replica: &StateView<'_>,
     queue: &TubeName,
-    span: Span,
+    resolution: Resolution,
     count: u64,
 ) -> Option<Vec<(u64, Totals)>> {
     let managed = replica.machine.queue(queue, replica.now)?.managed?;
-    let history = replica.machine.history(queue, span)?;
-    Some(steps(history, managed.totals, span, count, replica.now))
+    let series = replica.machine.time_series(queue, resolution)?;
+    Some(steps(
+        series,
+        managed.totals,
+        resolution,
+        count,
+        replica.now,
+    ))
 }
 
 pub(crate) async fn stats(
@@ -61,18 +67,22 @@ pub(crate) async fn stats(
     let queue = name.clone();
     let result = cx.local.read_linearizable(move |replica| {
         let view = replica.machine.queue(&queue, replica.now)?;
-        let recent = history(replica, &queue, Span::Minute, RECENT);
+        let recent = queue_steps(replica, &queue, Resolution::Minute, RATE_WINDOW_MINUTES);
         Some((view, replica.machine.tube_id(&queue)?, recent, replica.now))
     });
     let (view, tube, recent, now) = result
         .await?
         .ok_or_else(|| Problem::no_queue(name.as_str()))?;
-    let sum = |of: fn(&Totals) -> u64| {
-        let sum: u64 = recent.iter().flatten().map(|(_, totals)| of(totals)).sum();
-        sum as f64 / RECENT as f64
+    let sum = |counter: fn(&Totals) -> u64| {
+        let sum: u64 = recent
+            .iter()
+            .flatten()
+            .map(|(_, totals)| counter(totals))
+            .sum();
+        sum as f64 / RATE_WINDOW_MINUTES as f64
     };
-    let core = cx.local.node()?.core();
-    let times = core.queue_metrics(|metrics| metrics.recent(tube, now));
+    let data_plane = cx.local.node()?.data_plane();
+    let times = data_plane.queue_metrics(|metrics| metrics.recent(tube, now));
     Ok(Stats {
         wait: percentiles(&times.wait),
         run: percentiles(&times.run),
@@ -104,24 +114,24 @@ pub(crate) async fn series(
     let Request {
         path: queue, query, ..
     } = request;
-    let (span, count) = match query.range.unwrap_or(Range::Hour) {
-        Range::Hour => (Span::Minute, 60),
-        Range::Day => (Span::Hour, 24),
-        Range::Week => (Span::Hour, 168),
+    let (resolution, count) = match query.range.unwrap_or(Range::Hour) {
+        Range::Hour => (Resolution::Minute, 60),
+        Range::Day => (Resolution::Hour, 24),
+        Range::Week => (Resolution::Hour, 168),
     };
     let name = queue.clone();
-    let result = cx
-        .local
-        .read_linearizable(move |replica| (history(replica, &name, span, count), replica.now));
+    let result = cx.local.read_linearizable(move |replica| {
+        (queue_steps(replica, &name, resolution, count), replica.now)
+    });
     let (steps, now) = result.await?;
     let steps = steps.ok_or_else(|| Problem::no_queue(queue.as_str()))?;
     let calendar = Calendar::at(now);
     let steps = steps.into_iter().map(|(number, totals)| Step {
-        at: calendar.text(Timestamp(number * span.ms())),
+        at: calendar.format(Timestamp(number * resolution.ms())),
         counts: totals.into(),
     });
     Ok(Series {
-        step_s: span.ms() / 1_000,
+        step_s: resolution.ms() / 1_000,
         steps: steps.collect(),
     })
 }
@@ -133,7 +143,7 @@ pub(crate) async fn keys(
     let Request {
         path: queue, query, ..
     } = request;
-    let limit = within("limit", query.limit.unwrap_or(KEYS_MAX), 1..=KEYS_MAX)?;
+    let limit = check_range("limit", query.limit.unwrap_or(KEYS_MAX), 1..=KEYS_MAX)?;
     let name = queue.clone();
     let result = cx
         .local
@@ -165,24 +175,28 @@ mod tests {
             sent,
             ..Totals::default()
         };
-        let past = trellis_queue::managed::Step {
+        let closed_bucket = trellis_queue::managed::TimeBucket {
             number: 7,
             totals: totals(2),
         };
-        let history = History {
-            now: 9,
-            before: totals(2),
-            past: vec![past],
+        let series = TimeSeries {
+            current_bucket: 9,
+            totals_at_start: totals(2),
+            closed: vec![closed_bucket],
         };
         let minute = |number: u64| Timestamp(number * 60_000 + 5);
         let sent = |now, count| {
-            let steps = steps(&history, totals(5), Span::Minute, count, minute(now));
+            let steps = steps(&series, totals(5), Resolution::Minute, count, minute(now));
             steps
                 .iter()
                 .map(|(number, totals)| (*number, totals.sent))
                 .collect::<Vec<_>>()
         };
         assert_eq!(sent(9, 4), [(6, 0), (7, 2), (8, 0), (9, 3)]);
-        assert_eq!(sent(11, 3), [(9, 3), (10, 0), (11, 0)], "it is quiet since");
+        assert_eq!(
+            sent(11, 3),
+            [(9, 3), (10, 0), (11, 0)],
+            "later minutes have no events"
+        );
     }
 }

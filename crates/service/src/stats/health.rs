@@ -7,7 +7,7 @@ use trellis_node::{
     Node,
     upkeep::{QueueFilter, QueueOrder},
 };
-use trellis_push::{Outgoing, Push, Schedule};
+use trellis_push::{OutgoingMode, Push, Schedule};
 use trellis_queue::managed::DocumentKind;
 
 use crate::queues::status::add_statuses;
@@ -43,17 +43,17 @@ impl QueueHealth {
         let filter = QueueFilter {
             prefix: "",
             after: "",
-            seen: None,
-            narrow: Some(&consume),
+            visible: None,
+            retain: Some(&consume),
         };
-        let totals = node.members().queues(filter, QueueOrder::Name, 0).totals;
-        let documents = node.core().look(|machine| {
+        let totals = node.cluster().queues(filter, QueueOrder::Name, 0).totals;
+        let documents = node.data_plane().with_machine(|machine| {
             let documents = machine.documents(DocumentKind::Schedule);
             documents
                 .map(|document| document.value.clone())
                 .collect::<Vec<_>>()
         });
-        let (documents, now) = (documents.unwrap_or_default(), push.now());
+        let (documents, now) = (documents.unwrap_or_default(), push.unix_time());
         let schedules = documents.iter().filter_map(|value| Schedule::read(value));
         let health = health.into_inner();
         let has_webhooks = health
@@ -62,8 +62,10 @@ impl QueueHealth {
             .any(|(condition, count)| *condition == QueueCondition::OutgoingPaused && *count > 0);
         Self {
             dead_letters: totals.buried + totals.ready_dead_letters,
-            missed_schedules: schedules.filter(|it| it.has_missed_run(now)).count() as u64,
-            is_outgoing_paused: push.outgoing() != Outgoing::On
+            missed_schedules: schedules
+                .filter(|schedule| schedule.has_missed_run(now))
+                .count() as u64,
+            is_outgoing_paused: push.outgoing() != OutgoingMode::On
                 && (has_webhooks || !documents.is_empty()),
             ..health
         }
@@ -71,7 +73,11 @@ impl QueueHealth {
 
     fn add(&mut self, queue: &QueueSummary) {
         let code = queue.status.as_ref().map(|status| status.code);
-        if let Some((_, count)) = self.conditions.iter_mut().find(|(it, _)| Some(*it) == code) {
+        if let Some((_, count)) = self
+            .conditions
+            .iter_mut()
+            .find(|(condition, _)| Some(*condition) == code)
+        {
             *count += 1;
         }
         if queue.pause_left_s == 0 && queue.ready > queue.ready_dead_letters {

@@ -2,7 +2,7 @@
 
 use trellis_api::{
     Problem, Request,
-    fields::within,
+    fields::check_range,
     messages::{InFlight, Message},
     routes,
     tokens::Access,
@@ -29,12 +29,13 @@ pub(crate) async fn list(
     request: Request<routes::ListInFlight>,
 ) -> Result<InFlight, Problem> {
     let Request { query, .. } = request;
-    let limit = within("limit", query.limit.unwrap_or(LIMIT_MAX), 1..=LIMIT_MAX)?;
-    let own = list_local(cx.local, cx.caller.clone(), limit);
-    let (own, (found, silent)) = tokio::join!(own, cx.other_groups::<InFlight>(GROUP_TIMEOUT));
-    let mut all = own?;
-    if !found.is_empty() {
-        for other in found {
+    let limit = check_range("limit", query.limit.unwrap_or(LIMIT_MAX), 1..=LIMIT_MAX)?;
+    let local_page = list_local(cx.local, cx.caller.clone(), limit);
+    let (local_page, (other_pages, silent_groups)) =
+        tokio::join!(local_page, cx.query_other_groups::<InFlight>(GROUP_TIMEOUT));
+    let mut all = local_page?;
+    if !other_pages.is_empty() {
+        for other in other_pages {
             all.more |= other.more;
             all.messages.extend(other.messages);
         }
@@ -43,7 +44,7 @@ pub(crate) async fn list(
         });
         all.messages.truncate(limit);
     }
-    all.silent_groups = silent;
+    all.silent_groups = silent_groups;
     Ok(all)
 }
 
@@ -52,7 +53,7 @@ async fn list_local(
     caller: Caller,
     limit: usize,
 ) -> Result<InFlight, Problem> {
-    let sees_all = caller.may(Permission::Queue(Access::Read, "*"));
+    let may_read_all = caller.may(Permission::Queue(Access::Read, "*"));
     let mut longest = Vec::new();
     let mut examined = 0;
     let mut next = Some(JobId(0));
@@ -61,16 +62,16 @@ async fn list_local(
     {
         let caller = caller.clone();
         let result = local.read_linearizable(move |replica| {
-            let mut held = replica.machine.held(from);
+            let mut reserved = replica.machine.reserved_jobs(from);
             let mut found = Vec::new();
             let mut examined = 0;
-            for (job, queue, since) in held.by_ref().take(EXAMINED_PER_READ) {
+            for (job, queue, since) in reserved.by_ref().take(EXAMINED_PER_READ) {
                 examined += 1;
-                if sees_all || caller.may(Permission::Queue(Access::Read, queue.as_str())) {
+                if may_read_all || caller.may(Permission::Queue(Access::Read, queue.as_str())) {
                     found.push((since, job));
                 }
             }
-            (found, examined, held.next().map(|(job, ..)| job))
+            (found, examined, reserved.next().map(|(job, ..)| job))
         });
         let (mut found, count, rest) = result.await?;
         examined += count;
@@ -84,11 +85,11 @@ async fn list_local(
             .into_iter()
             .filter_map(|(_, job)| replica.machine.message(job));
         // A message may have changed its state or queue since the first read.
-        let still = views.filter(|view| {
+        let still_in_flight = views.filter(|view| {
             let may_read = || caller.may(Permission::Queue(Access::Read, view.queue.as_str()));
-            view.phase == Phase::InFlight && (sees_all || may_read())
+            view.phase == Phase::InFlight && (may_read_all || may_read())
         });
-        let messages = still.map(|view| Message {
+        let messages = still_in_flight.map(|view| Message {
             queue: Some(view.queue.to_string()),
             ..render::message(&view, None, replica.now)
         });

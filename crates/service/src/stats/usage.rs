@@ -4,18 +4,18 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use trellis_api::{
     Problem, Request,
-    fields::within,
+    fields::check_range,
     routes,
     stats::{Usage, UsedDay, UsedQueue},
     tokens::Access,
 };
-use trellis_queue::managed::Span;
+use trellis_queue::managed::Resolution;
 use trellis_types::TubeName;
 
-use super::counters::history;
+use super::counters::queue_steps;
 use crate::{
     auth::{access::Caller, permissions::Permission},
-    calendar::day,
+    calendar::format_day,
     context::Context,
     local::LocalQueues,
 };
@@ -23,7 +23,7 @@ use crate::{
 /// Limits how long one read blocks `apply`.
 const TUBES_PER_READ: usize = 5_000;
 /// The number of queues that are listed.
-const BUSIEST: usize = 1_000;
+const QUEUES_LISTED_MAX: usize = 1_000;
 /// Counting many queues takes longer than listing a page of them.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,11 +32,12 @@ pub(crate) async fn show(
     request: Request<routes::ShowUsage>,
 ) -> Result<Usage, Problem> {
     let Request { query, .. } = request;
-    let count = within("days", query.days.unwrap_or(30), 1..=35)?;
-    let own = local_usage(cx.local, cx.caller, count);
-    let (own, (found, silent_groups)) = tokio::join!(own, cx.other_groups::<Usage>(COUNT_TIMEOUT));
-    let (mut by_day, mut queues) = own?;
-    for other in found {
+    let count = check_range("days", query.days.unwrap_or(30), 1..=35)?;
+    let local_part = local_usage(cx.local, cx.caller, count);
+    let (local_part, (other_parts, silent_groups)) =
+        tokio::join!(local_part, cx.query_other_groups::<Usage>(COUNT_TIMEOUT));
+    let (mut by_day, mut queues) = local_part?;
+    for other in other_parts {
         for UsedDay {
             day, operations, ..
         } in other.days
@@ -47,9 +48,9 @@ pub(crate) async fn show(
         queues.extend(used.map(|queue| (queue.name, queue.operations)));
     }
     queues.sort_by_key(|(_, operations)| Reverse(*operations));
-    queues.truncate(BUSIEST);
-    let million = cx.local.price_per_million();
-    let price = |operations: u64| million.map(|price| price * operations as f64 / 1e6);
+    queues.truncate(QUEUES_LISTED_MAX);
+    let price_per_million = cx.local.price_per_million();
+    let price = |operations: u64| price_per_million.map(|price| price * operations as f64 / 1e6);
     let days = by_day.into_iter().map(|(day, operations)| UsedDay {
         day,
         operations,
@@ -63,7 +64,7 @@ pub(crate) async fn show(
     Ok(Usage {
         days: days.collect(),
         queues: queues.collect(),
-        price_per_million: million,
+        price_per_million,
         silent_groups,
     })
 }
@@ -76,11 +77,11 @@ async fn local_usage(
 ) -> Result<(BTreeMap<String, u64>, Vec<(String, u64)>), Problem> {
     let mut by_day = BTreeMap::new();
     let mut queues = Vec::new();
-    for begin in (0..).step_by(TUBES_PER_READ) {
+    for offset in (0..).step_by(TUBES_PER_READ) {
         let caller = caller.clone();
         // Summed during the read, because the steps of all its queues together would take 25 MB.
         let result = local.read_linearizable(move |replica| {
-            let tubes = replica.machine.tubes().skip(begin).take(TUBES_PER_READ);
+            let tubes = replica.machine.tubes().skip(offset).take(TUBES_PER_READ);
             let mut tubes = tubes.peekable();
             tubes.peek()?;
             let may_read =
@@ -88,7 +89,8 @@ async fn local_usage(
             let (mut days, mut used) = (BTreeMap::<u64, u64>::new(), Vec::new());
             for name in tubes.filter(may_read) {
                 let mut operations = 0;
-                for (number, totals) in history(replica, name, Span::Day, count).unwrap_or_default()
+                for (number, totals) in
+                    queue_steps(replica, name, Resolution::Day, count).unwrap_or_default()
                 {
                     operations += totals.operations;
                     *days.entry(number).or_default() += totals.operations;
@@ -103,11 +105,11 @@ async fn local_usage(
             break;
         };
         for (number, operations) in days {
-            *by_day.entry(day(number)).or_default() += operations;
+            *by_day.entry(format_day(number)).or_default() += operations;
         }
         queues.extend(used);
         queues.sort_by_key(|(_, operations)| Reverse(*operations));
-        queues.truncate(BUSIEST);
+        queues.truncate(QUEUES_LISTED_MAX);
     }
     let queues = queues
         .into_iter()

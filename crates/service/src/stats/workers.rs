@@ -8,7 +8,7 @@ use std::{
 
 use trellis_api::{
     Problem, Request,
-    fields::{message_id, parse_queue, within},
+    fields::{check_range, message_id, parse_queue},
     routes,
     tokens::Access,
     workers::{ActiveWorker, HeldMessage, Worker, Workers},
@@ -29,14 +29,14 @@ const LIMIT_MAX: usize = 1_000;
 const LISTED_MAX: usize = 20;
 
 #[derive(Default)]
-struct Activity {
+struct WorkerActivity {
     queues: BTreeSet<TubeName>,
     waiting: u64,
     in_flight: u64,
-    longest: BTreeSet<(Timestamp, JobId, TubeName)>,
+    longest_running: BTreeSet<(Timestamp, JobId, TubeName)>,
 }
 
-impl Activity {
+impl WorkerActivity {
     fn add_queue(&mut self, queue: TubeName) {
         self.queues.insert(queue);
         if self.queues.len() > LISTED_MAX {
@@ -50,31 +50,32 @@ pub(crate) async fn list(
     request: Request<routes::ListWorkers>,
 ) -> Result<Workers, Problem> {
     let query = request.query;
-    let limit = within("limit", query.limit.unwrap_or(LIMIT_DEFAULT), 1..=LIMIT_MAX)?;
+    let limit = check_range("limit", query.limit.unwrap_or(LIMIT_DEFAULT), 1..=LIMIT_MAX)?;
     let queue = query.queue.map(|queue| parse_queue("queue", &queue));
     let queue = queue.transpose()?;
     if let Some(queue) = &queue {
         cx.caller
             .check(Permission::Queue(Access::Read, queue.as_str()))?;
     }
-    let (own, (others, silent_groups)) = tokio::join!(
+    let (local_part, (others, silent_groups)) = tokio::join!(
         list_local(cx, queue, limit),
-        cx.other_groups::<Workers>(GROUP_TIMEOUT)
+        cx.query_other_groups::<Workers>(GROUP_TIMEOUT)
     );
-    let own = own?;
+    let local_part = local_part?;
     let mut more = false;
     let mut merged: BTreeMap<Worker, ActiveWorker> = BTreeMap::new();
-    for part in others.into_iter().chain([own]) {
+    for part in others.into_iter().chain([local_part]) {
         more |= part.more;
         for worker in part.workers {
             match merged.get_mut(&worker.worker) {
-                Some(known) => merge(known, worker),
+                Some(existing) => merge(existing, worker),
                 None => drop(merged.insert(worker.worker.clone(), worker)),
             }
         }
     }
     let mut workers: Vec<_> = merged.into_values().collect();
-    workers.sort_by_key(|it| Reverse(it.messages.first().map(|message| message.running_ms)));
+    workers
+        .sort_by_key(|active| Reverse(active.messages.first().map(|message| message.running_ms)));
     more |= workers.len() > limit;
     workers.truncate(limit);
     Ok(Workers {
@@ -84,46 +85,51 @@ pub(crate) async fn list(
     })
 }
 
-fn merge(known: &mut ActiveWorker, other: ActiveWorker) {
-    known.waiting += other.waiting;
-    known.in_flight += other.in_flight;
-    known.queues.extend(other.queues);
-    known.queues.sort();
-    known.queues.dedup();
-    known.queues.truncate(LISTED_MAX);
-    known.messages.extend(other.messages);
-    known.messages.sort_by_key(|it| Reverse(it.running_ms));
-    known.messages.truncate(LISTED_MAX);
+fn merge(existing: &mut ActiveWorker, other: ActiveWorker) {
+    existing.waiting += other.waiting;
+    existing.in_flight += other.in_flight;
+    existing.queues.extend(other.queues);
+    existing.queues.sort();
+    existing.queues.dedup();
+    existing.queues.truncate(LISTED_MAX);
+    existing.messages.extend(other.messages);
+    existing
+        .messages
+        .sort_by_key(|message| Reverse(message.running_ms));
+    existing.messages.truncate(LISTED_MAX);
 }
 
 async fn list_local(
     cx: &Context<'_>,
-    only: Option<TubeName>,
+    only_queue: Option<TubeName>,
     limit: usize,
 ) -> Result<Workers, Problem> {
-    let is_wanted = |queue: &TubeName| match &only {
-        Some(only) => only == queue,
+    let is_wanted = |queue: &TubeName| match &only_queue {
+        Some(only_queue) => only_queue == queue,
         None => cx
             .caller
             .may(Permission::Queue(Access::Read, queue.as_str())),
     };
-    let mut all: BTreeMap<Option<Arc<WorkerInfo>>, Activity> = BTreeMap::new();
+    let mut activities: BTreeMap<Option<Arc<WorkerInfo>>, WorkerActivity> = BTreeMap::new();
     let (mut next_job, mut next_session) = (Some(JobId(0)), Some(SessionId::default()));
     let mut now = Timestamp::default();
     for _ in 0..EXAMINED_MAX / EXAMINED_PER_READ {
         let read = cx.local.read_linearizable(move |replica| {
             let machine = replica.machine;
-            let mut held = next_job.into_iter().flat_map(|from| machine.held(from));
-            let holds = held
-                .by_ref()
-                .take(EXAMINED_PER_READ)
-                .map(|(job, queue, since)| {
-                    (machine.worker_of(job).cloned(), (since, job, queue.clone()))
-                });
-            let holds: Vec<_> = holds.collect();
+            let mut reserved = next_job
+                .into_iter()
+                .flat_map(|from| machine.reserved_jobs(from));
+            let reservations =
+                reserved
+                    .by_ref()
+                    .take(EXAMINED_PER_READ)
+                    .map(|(job, queue, since)| {
+                        (machine.worker_of(job).cloned(), (since, job, queue.clone()))
+                    });
+            let reservations: Vec<_> = reservations.collect();
             let mut sessions = next_session
                 .into_iter()
-                .flat_map(|from| machine.waiters(from));
+                .flat_map(|from| machine.sessions_from(from));
             let (mut waits, mut examined) = (Vec::new(), 0);
             while examined < EXAMINED_PER_READ
                 && let Some((_, worker, tubes)) = sessions.next()
@@ -131,25 +137,31 @@ async fn list_local(
                 examined += tubes.len().max(1);
                 waits.push((worker.cloned(), tubes.to_vec()));
             }
-            let rest = (held.next().map(|it| it.0), sessions.next().map(|it| it.0));
-            (holds, waits, rest, replica.now)
+            let rest = (
+                reserved.next().map(|entry| entry.0),
+                sessions.next().map(|entry| entry.0),
+            );
+            (reservations, waits, rest, replica.now)
         });
-        let (holds, waits, rest, at) = read.await?;
+        let (reservations, waits, rest, at) = read.await?;
         (next_job, next_session) = rest;
         now = at;
-        for (worker, hold) in holds.into_iter().filter(|(_, hold)| is_wanted(&hold.2)) {
-            let activity = all.entry(worker).or_default();
+        for (worker, reservation) in reservations
+            .into_iter()
+            .filter(|(_, reservation)| is_wanted(&reservation.2))
+        {
+            let activity = activities.entry(worker).or_default();
             activity.in_flight += 1;
-            activity.add_queue(hold.2.clone());
-            activity.longest.insert(hold);
-            if activity.longest.len() > LISTED_MAX {
-                activity.longest.pop_last();
+            activity.add_queue(reservation.2.clone());
+            activity.longest_running.insert(reservation);
+            if activity.longest_running.len() > LISTED_MAX {
+                activity.longest_running.pop_last();
             }
         }
         for (worker, mut tubes) in waits {
             tubes.retain(is_wanted);
             if !tubes.is_empty() {
-                let activity = all.entry(worker).or_default();
+                let activity = activities.entry(worker).or_default();
                 activity.waiting += 1;
                 tubes.into_iter().for_each(|tube| activity.add_queue(tube));
             }
@@ -158,31 +170,39 @@ async fn list_local(
             break;
         }
     }
-    let more = next_job.is_some() || next_session.is_some() || all.len() > limit;
-    let mut all: Vec<_> = all.into_iter().collect();
-    all.sort_by_key(|(_, it)| it.longest.first().map_or(u64::MAX, |(since, ..)| since.0));
-    let workers = all.into_iter().take(limit);
+    let more = next_job.is_some() || next_session.is_some() || activities.len() > limit;
+    let mut activities: Vec<_> = activities.into_iter().collect();
+    activities.sort_by_key(|(_, entry)| {
+        entry
+            .longest_running
+            .first()
+            .map_or(u64::MAX, |(since, ..)| since.0)
+    });
+    let workers = activities.into_iter().take(limit);
     Ok(Workers {
         workers: workers
-            .map(|(who, it)| render(who.as_deref(), it, now))
+            .map(|(info, entry)| render(info.as_deref(), entry, now))
             .collect(),
         more,
         silent_groups: Vec::new(),
     })
 }
 
-fn render(worker: Option<&WorkerInfo>, activity: Activity, now: Timestamp) -> ActiveWorker {
+fn render(worker: Option<&WorkerInfo>, activity: WorkerActivity, now: Timestamp) -> ActiveWorker {
     let calendar = Calendar::at(now);
-    let messages = activity.longest.into_iter().map(|(since, job, queue)| {
-        // A hold from before feature level 2 has no start.
-        let since = if since.0 == 0 { now } else { since };
-        HeldMessage {
-            id: message_id(job),
-            queue: queue.to_string(),
-            since: calendar.text(since),
-            running_ms: now.ms_since(since),
-        }
-    });
+    let messages = activity
+        .longest_running
+        .into_iter()
+        .map(|(since, job, queue)| {
+            // A hold from before feature level 2 has no start.
+            let since = if since.0 == 0 { now } else { since };
+            HeldMessage {
+                id: message_id(job),
+                queue: queue.to_string(),
+                since: calendar.format(since),
+                running_ms: now.ms_since(since),
+            }
+        });
     ActiveWorker {
         worker: worker.map_or(Worker::UNKNOWN, Into::into),
         queues: activity.queues.iter().map(ToString::to_string).collect(),

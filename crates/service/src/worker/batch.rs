@@ -7,10 +7,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 use trellis_api::{Problem, messages::Encoding};
-use trellis_node::{CommandError, Delivered, PullOutcome, Unanswered, Worker};
+use trellis_node::{CommandError, DeliveredMessage, PullOutcome, SubmitError, Worker};
 use trellis_queue::{
     WorkerInfo,
-    managed::{End, Pull},
+    managed::{Disposition, PullCommand},
 };
 use trellis_types::{Seconds, TubeName};
 
@@ -36,36 +36,36 @@ pub(super) struct Subscription {
     pub(super) fill_time: Duration,
     pub(super) encoding: Encoding,
     pub(super) identity: Arc<WorkerInfo>,
-    pub(super) _slot: Arc<Permit>,
+    pub(super) _wait_permit: Arc<Permit>,
 }
 
 /// The next batch of a subscription.
-pub(super) struct Collected {
+pub(super) struct CollectedBatch {
     pub(super) subscription: Subscription,
     pub(super) worker: Option<Worker>,
-    pub(super) messages: Result<Vec<Delivered>, Stop>,
+    pub(super) messages: Result<Vec<DeliveredMessage>, CollectError>,
 }
 
 /// Why there is no batch.
-pub(super) enum Stop {
+pub(super) enum CollectError {
     /// The subscription has failed.
     Subscription(Problem),
     /// This node is shutting down.
-    Node,
+    NodeStopping,
 }
 
 impl Subscription {
-    pub(super) fn pull(&self, max: u32, wait: Option<Seconds>) -> Pull {
-        Pull {
+    pub(super) fn pull_command(&self, messages_max: u32, wait: Option<Seconds>) -> PullCommand {
+        PullCommand {
             tube: self.queue.clone(),
-            max,
+            messages_max,
             bytes_max: BATCH_BYTES_MAX,
             timeout: None,
             wait,
             lease: false,
-            request: None,
-            only: None,
-            runs: false,
+            idempotency_key: None,
+            only_message: None,
+            consecutive: false,
             worker: Some(self.identity.clone()),
         }
     }
@@ -74,11 +74,13 @@ impl Subscription {
 /// Waits for messages until `cancel` becomes true.
 pub async fn pull_until(
     worker: Worker,
-    pull: Pull,
+    pull: PullCommand,
     mut cancel: watch::Receiver<bool>,
 ) -> PullOutcome {
     worker
-        .pull(pull, async { drop(cancel.wait_for(|it| *it).await) })
+        .pull(pull, async {
+            drop(cancel.wait_for(|is_canceled| *is_canceled).await)
+        })
         .await
 }
 
@@ -88,21 +90,20 @@ pub(super) async fn collect(
     subscription: Subscription,
     worker: Worker,
     cancel: watch::Receiver<bool>,
-) -> Collected {
+) -> CollectedBatch {
     let mut worker = Some(worker);
     let mut messages = loop {
         let Some(session) = worker.take() else {
-            break Err(Stop::Node);
+            break Err(CollectError::NodeStopping);
         };
-        let (left, first) = pull_until(
+        let (still_open, first) = pull_until(
             session,
-            subscription.pull(subscription.size, None),
+            subscription.pull_command(subscription.size, None),
             cancel.clone(),
         )
         .await;
-        worker = left;
-        if !matches!(first, Err(CommandError::Unanswered(Unanswered::NoMajority)))
-            || *cancel.borrow()
+        worker = still_open;
+        if !matches!(first, Err(CommandError::Submit(SubmitError::NoMajority))) || *cancel.borrow()
         {
             break classify(first);
         }
@@ -113,7 +114,7 @@ pub(super) async fn collect(
     {
         worker = fill(&local, &subscription, session, batch, cancel).await;
     }
-    Collected {
+    CollectedBatch {
         subscription,
         worker,
         messages,
@@ -125,11 +126,11 @@ async fn fill(
     local: &LocalQueues,
     subscription: &Subscription,
     mut worker: Worker,
-    batch: &mut Vec<Delivered>,
+    batch: &mut Vec<DeliveredMessage>,
     cancel: watch::Receiver<bool>,
 ) -> Option<Worker> {
     let queue = &subscription.queue;
-    let deadline = Instant::now() + fill_deadline(local, subscription, batch);
+    let deadline = Instant::now() + fill_time_limit(local, subscription, batch);
     let mut has_waited = false;
     while Instant::now() < deadline && !*cancel.borrow() {
         let Ok((concurrency, has_more)) = local.read_local(|replica| {
@@ -146,18 +147,18 @@ async fn fill(
         let missing = size.saturating_sub(batch.len() as u32);
         let bytes: u64 = batch
             .iter()
-            .map(|it| u64::from(it.body.stored_bytes()))
+            .map(|message| u64::from(message.body.stored_bytes()))
             .sum();
         if missing == 0 || bytes >= BATCH_BYTES_MAX {
             break;
         }
         if has_more {
-            let pull = Pull {
+            let pull = PullCommand {
                 bytes_max: BATCH_BYTES_MAX - bytes,
-                ..subscription.pull(missing, Some(Seconds(0)))
+                ..subscription.pull_command(missing, Some(Seconds(0)))
             };
-            let (left, more) = pull_until(worker, pull, cancel.clone()).await;
-            worker = left?;
+            let (still_open, more) = pull_until(worker, pull, cancel.clone()).await;
+            worker = still_open?;
             batch.extend(classify(more).into_iter().flatten());
             if batch.len() as u32 >= size {
                 break;
@@ -170,29 +171,34 @@ async fn fill(
         // The timeout must start when the worker receives the batch.
         let extended = batch
             .iter()
-            .map(|it| (lease_of(it), End::Extend(Seconds(0))));
+            .map(|message| (lease_of(message), Disposition::Extend(Seconds(0))));
         let _ = settle(local, queue, extended.collect()).await;
     }
     Some(worker)
 }
 
 /// Filling may use at most half of the messages' remaining timeout.
-fn fill_deadline(
+fn fill_time_limit(
     local: &LocalQueues,
     subscription: &Subscription,
-    messages: &[Delivered],
+    messages: &[DeliveredMessage],
 ) -> Duration {
     let now = local.read_local(|replica| replica.now).unwrap_or_default();
-    let ends = messages.iter().filter_map(|it| it.message.until).min();
-    let remaining = ends.map_or(0, |until| until.ms_since(now));
+    let earliest_deadline = messages
+        .iter()
+        .filter_map(|delivered| delivered.message.until)
+        .min();
+    let remaining = earliest_deadline.map_or(0, |until| until.ms_since(now));
     subscription
         .fill_time
         .min(Duration::from_millis(remaining / 2))
 }
 
-fn classify(result: Result<Vec<Delivered>, CommandError>) -> Result<Vec<Delivered>, Stop> {
+fn classify(
+    result: Result<Vec<DeliveredMessage>, CommandError>,
+) -> Result<Vec<DeliveredMessage>, CollectError> {
     result.map_err(|error| match error {
-        CommandError::Unanswered(Unanswered::Unknown) => Stop::Node,
-        error => Stop::Subscription(command_problem(error)),
+        CommandError::Submit(SubmitError::OutcomeUnknown) => CollectError::NodeStopping,
+        error => CollectError::Subscription(command_problem(error)),
     })
 }

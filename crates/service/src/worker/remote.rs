@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use serde::{Deserialize, de::IgnoredAny};
 use tokio::sync::mpsc;
 use trellis_api::{Code, Problem};
-use trellis_node::{PassedCaller, WorkerSays};
+use trellis_node::{ForwardedCaller, WorkerUpstream};
 use trellis_types::GroupId;
 
 use super::auth::WorkerAuth;
@@ -35,14 +35,14 @@ struct FrameHead {
 }
 
 /// A frame of a group's session, or `None` at its end.
-type Relayed = (GroupId, Option<String>);
+type RelayedFrame = (GroupId, Option<String>);
 
 pub(super) struct RemoteSessions {
-    sessions: BTreeMap<GroupId, mpsc::Sender<WorkerSays>>,
+    sessions: BTreeMap<GroupId, mpsc::Sender<WorkerUpstream>>,
     /// The identity with which the sessions were opened.
-    caller: Option<PassedCaller>,
-    sender: mpsc::Sender<Relayed>,
-    receiver: mpsc::Receiver<Relayed>,
+    caller: Option<ForwardedCaller>,
+    sender: mpsc::Sender<RelayedFrame>,
+    receiver: mpsc::Receiver<RelayedFrame>,
     /// The batches that the worker has received and not settled.
     unsettled: BTreeSet<u64>,
     /// New batches are not relayed. They are released when their session closes.
@@ -64,7 +64,7 @@ impl Default for RemoteSessions {
 }
 
 impl RemoteSessions {
-    pub(super) fn has(&self, group: GroupId) -> bool {
+    pub(super) fn has_session(&self, group: GroupId) -> bool {
         self.sessions.contains_key(&group)
     }
 
@@ -99,15 +99,15 @@ impl RemoteSessions {
                 .any(|batch| group_of(*batch) == Some(*group))
         };
         for (_, outgoing) in self.sessions.extract_if(.., is_idle) {
-            end(&outgoing, true);
+            end_session(&outgoing, true);
         }
         self.sessions.is_empty()
     }
 
     /// Whether the worker still has the permissions with which the sessions were opened.
     pub(super) async fn is_authorized(&self, auth: &WorkerAuth) -> bool {
-        let now = auth.caller().await.map(|caller| caller.to_peer());
-        now.is_ok_and(|now| self.caller.as_ref() == Some(&now))
+        let current = auth.caller().await.map(|caller| caller.to_peer());
+        current.is_ok_and(|current| self.caller.as_ref() == Some(&current))
     }
 
     /// Forwards a frame, opening the session if necessary.
@@ -118,9 +118,9 @@ impl RemoteSessions {
         caller: &Caller,
         text: &[u8],
     ) -> Result<(), Problem> {
-        if !self.has(to) {
+        if !self.has_session(to) {
             let caller = self.caller.get_or_insert_with(|| caller.to_peer()).clone();
-            let opened = local.node()?.members().forward_worker(to, caller).await;
+            let opened = local.node()?.cluster().forward_worker(to, caller).await;
             let (outgoing, mut incoming) = opened.map_err(|error| forward_problem(to, error))?;
             let sender = self.sender.clone();
             tokio::spawn(async move {
@@ -134,9 +134,9 @@ impl RemoteSessions {
             });
             self.sessions.insert(to, outgoing);
         }
-        let frame = WorkerSays {
+        let frame = WorkerUpstream {
             text: String::from_utf8_lossy(text).into_owned(),
-            ..WorkerSays::default()
+            ..WorkerUpstream::default()
         };
         // Waiting here could deadlock, because the other node may be waiting for this one to read.
         let sent = self
@@ -157,18 +157,18 @@ impl RemoteSessions {
     /// Ends all sessions.
     pub(super) fn close(&mut self, is_clean: bool) {
         for (_, outgoing) in std::mem::take(&mut self.sessions) {
-            end(&outgoing, is_clean);
+            end_session(&outgoing, is_clean);
         }
         self.receiver.close();
     }
 }
 
-fn end(outgoing: &mpsc::Sender<WorkerSays>, is_clean: bool) {
+fn end_session(outgoing: &mpsc::Sender<WorkerUpstream>, is_clean: bool) {
     // If this is lost, the deliveries do not count as failed.
-    let _ = outgoing.try_send(WorkerSays {
-        leaves: is_clean,
+    let _ = outgoing.try_send(WorkerUpstream {
+        closed_cleanly: is_clean,
         disconnected: !is_clean,
-        ..WorkerSays::default()
+        ..WorkerUpstream::default()
     });
 }
 

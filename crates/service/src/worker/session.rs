@@ -10,20 +10,20 @@ use tokio::{
 use trellis_api::{
     Code, Problem,
     delivery::Settled,
-    fields::{LeaseId, parse_json, parse_queue, within},
+    fields::{LeaseId, check_range, parse_json, parse_queue},
     worker::{ServerFrame, WorkerFrame},
 };
-use trellis_node::{Delivered, Worker};
-use trellis_push::Kind;
-use trellis_queue::managed::{End, Phase};
+use trellis_node::{DeliveredMessage, Worker};
+use trellis_push::DeliveryKind;
+use trellis_queue::managed::{Disposition, Phase};
 use trellis_types::{GroupId, TubeName, limits};
 
 use super::{
     auth::WorkerAuth,
-    batch::{Collected, Stop, Subscription, collect},
+    batch::{CollectError, CollectedBatch, Subscription, collect},
     remote::{RemoteSessions, first_batch, group_of},
     shutdown::OpenSession,
-    transport::{Incoming, PING_INTERVAL, WorkerTransport},
+    transport::{PING_INTERVAL, WorkerEvent, WorkerTransport},
 };
 use crate::{
     auth::{access::Caller, authenticator::VERIFY_INTERVAL},
@@ -38,7 +38,7 @@ use crate::{
 /// The most subscriptions of one worker.
 const BATCHES_MAX: usize = 100;
 /// The default of `max_batch_size`.
-const BATCH_SIZE: u32 = 10;
+const BATCH_SIZE_DEFAULT: u32 = 10;
 /// The limit of `max_batch_wait_ms`.
 const FILL_MS_MAX: u32 = 60_000;
 
@@ -51,25 +51,25 @@ struct Batch {
 
 /// How a session ends. Only `Disconnected` fails its deliveries.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ending {
+enum SessionEnd {
     Redirected,
-    Left,
+    Closed,
     Disconnected,
 }
 
-pub(crate) struct Session {
+pub(crate) struct WorkerSession {
     local: LocalQueues,
     auth: WorkerAuth,
     remote: RemoteSessions,
     batches: BTreeMap<u64, Batch>,
     last_batch: u64,
-    collecting: FuturesUnordered<BoxFuture<'static, Collected>>,
+    collecting: FuturesUnordered<BoxFuture<'static, CollectedBatch>>,
     cancel: watch::Sender<bool>,
     /// A node that the session uses is shutting down, so the session ends once its batches are settled.
     is_draining: bool,
 }
 
-impl Session {
+impl WorkerSession {
     pub(crate) fn new(local: LocalQueues, auth: WorkerAuth) -> Self {
         let last_batch = match auth.is_forwarded() {
             true => first_batch(local.routing().map(|(home, _)| home).unwrap_or_default()),
@@ -90,21 +90,21 @@ impl Session {
     pub(crate) async fn run(mut self, mut transport: impl WorkerTransport) {
         let _open = OpenSession::register();
         let end = self.serve(&mut transport).await;
-        if end == Ending::Redirected {
+        if end == SessionEnd::Redirected {
             transport.redirect().await;
         }
-        self.close(end != Ending::Disconnected).await;
+        self.close(end != SessionEnd::Disconnected).await;
         transport.close().await;
     }
 
-    async fn serve(&mut self, transport: &mut impl WorkerTransport) -> Ending {
+    async fn serve(&mut self, transport: &mut impl WorkerTransport) -> SessionEnd {
         let local = self.local.clone();
         let mut closed = std::pin::pin!(local.closed());
         let mut ping = interval(PING_INTERVAL);
         let mut verify = interval(VERIFY_INTERVAL);
         verify.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let Ok(mut drain) = local.node().map(|node| node.core().drain_guard()) else {
-            return Ending::Redirected;
+        let Ok(mut drain) = local.node().map(|node| node.data_plane().drain_guard()) else {
+            return SessionEnd::Redirected;
         };
         loop {
             if self.is_draining && self.remote.drain() && self.batches.is_empty() {
@@ -137,19 +137,19 @@ impl Session {
                     }
                 },
                 incoming = transport.receive() => match incoming {
-                    Incoming::Frame(text) => self.handle_frame(&text, transport).await,
-                    Incoming::Left => return Ending::Left,
-                    Incoming::Disconnected => return Ending::Disconnected,
+                    WorkerEvent::Frame(text) => self.handle_frame(&text, transport).await,
+                    WorkerEvent::Closed => return SessionEnd::Closed,
+                    WorkerEvent::Disconnected => return SessionEnd::Disconnected,
                 },
             };
             match is_connected {
                 true => {}
                 // A failed link between groups is not the worker's fault.
-                false if self.auth.is_forwarded() => return Ending::Left,
-                false => return Ending::Disconnected,
+                false if self.auth.is_forwarded() => return SessionEnd::Closed,
+                false => return SessionEnd::Disconnected,
             }
         }
-        Ending::Redirected
+        SessionEnd::Redirected
     }
 
     /// Handles a frame. Returns false if the connection has failed.
@@ -165,7 +165,7 @@ impl Session {
             }
         };
         let (batch, queue) = (frame.batch, frame.queue.clone());
-        let done = match (self.remote_group(&frame), batch, &queue) {
+        let outcome = match (self.remote_group(&frame), batch, &queue) {
             (Some(group), ..) => self.forward(group, &frame, text).await.map(|()| None),
             (_, Some(number), None) => self.settle(number, frame).await.map(Some),
             (_, None, Some(queue)) => self.subscribe(queue, &frame).await.map(|()| None),
@@ -174,7 +174,7 @@ impl Session {
                 Err(Problem::malformed("queue", detail))
             }
         };
-        let (results, problem) = match done {
+        let (results, problem) = match outcome {
             // A subscription is confirmed by its first batch.
             Ok(None) => return true,
             Ok(results) => (results, None),
@@ -196,7 +196,7 @@ impl Session {
             return None;
         }
         match (frame.batch, &frame.queue) {
-            (Some(batch), None) => group_of(batch).filter(|group| self.remote.has(*group)),
+            (Some(batch), None) => group_of(batch).filter(|group| self.remote.has_session(*group)),
             (None, Some(queue)) => {
                 remote_owner(&self.local, &TubeName::parse(queue.as_bytes()).ok()?)
             }
@@ -235,10 +235,10 @@ impl Session {
         let queue = parse_queue("queue", queue)?;
         let caller = self.check_access(&queue).await?;
         let max = limits::MESSAGES_PER_COMMAND_MAX as u32;
-        let size = frame.max_batch_size.unwrap_or(BATCH_SIZE);
-        let size = within("max_batch_size", size, 1..=max)?;
+        let size = frame.max_batch_size.unwrap_or(BATCH_SIZE_DEFAULT);
+        let size = check_range("max_batch_size", size, 1..=max)?;
         let fill_time = frame.max_batch_wait_ms.unwrap_or(0);
-        let fill_time = within("max_batch_wait_ms", fill_time, 0..=FILL_MS_MAX)?;
+        let fill_time = check_range("max_batch_wait_ms", fill_time, 0..=FILL_MS_MAX)?;
         if self.batches.len() + self.collecting.len() >= BATCHES_MAX {
             let detail = format!("a worker can have at most {BATCHES_MAX} batches at a time");
             return Err(Problem::new(Code::BatchTooLarge, detail));
@@ -249,9 +249,12 @@ impl Session {
             fill_time: Duration::from_millis(fill_time.into()),
             encoding: frame.encoding.unwrap_or_default(),
             identity: caller.as_worker(trellis_queue::Protocol::WebSocket),
-            _slot: Arc::new(self.local.reserve_wait(&caller)?),
+            _wait_permit: Arc::new(self.local.reserve_wait(&caller)?),
         };
-        let worker = self.local.worker(&subscription.pull(size, None)).await?;
+        let worker = self
+            .local
+            .open_worker(&subscription.pull_command(size, None))
+            .await?;
         self.collect(subscription, worker);
         Ok(())
     }
@@ -259,7 +262,7 @@ impl Session {
     /// Repeated for each batch, because the token or the queue's consumer may have changed.
     async fn check_access(&mut self, queue: &TubeName) -> Result<Caller, Problem> {
         let caller = self.auth.consumer_of(queue.as_str()).await?;
-        check_consumer(&self.local, queue, Kind::Function).await?;
+        check_consumer(&self.local, queue, DeliveryKind::Function).await?;
         Ok(caller)
     }
 
@@ -272,10 +275,10 @@ impl Session {
     /// Sends a batch, or the reason why there is none. Returns false if the connection has failed.
     async fn deliver(
         &mut self,
-        collected: Collected,
+        collected: CollectedBatch,
         transport: &mut impl WorkerTransport,
     ) -> bool {
-        let Collected {
+        let CollectedBatch {
             subscription,
             worker,
             messages,
@@ -294,8 +297,8 @@ impl Session {
                     problem
                 }
             },
-            (Err(Stop::Subscription(problem)), _) => problem,
-            (Err(Stop::Node), _) | (Ok(_), None) => {
+            (Err(CollectError::Subscription(problem)), _) => problem,
+            (Err(CollectError::NodeStopping), _) | (Ok(_), None) => {
                 self.is_draining = true;
                 return true;
             }
@@ -312,10 +315,13 @@ impl Session {
         &mut self,
         subscription: Subscription,
         worker: Worker,
-        messages: Vec<Delivered>,
+        messages: Vec<DeliveredMessage>,
         transport: &mut impl WorkerTransport,
     ) -> bool {
-        let bytes: usize = messages.iter().map(|it| it.body.bytes() as usize).sum();
+        let bytes: usize = messages
+            .iter()
+            .map(|delivered| delivered.body.bytes() as usize)
+            .sum();
         let queue = subscription.queue.clone();
         let Ok(_permit) = self.local.reserve_delivery_memory(&queue, bytes).await else {
             release(&self.local, &queue, messages.iter().map(lease_of).collect()).await;
@@ -324,17 +330,17 @@ impl Session {
         };
         let mut rendered = Vec::with_capacity(messages.len());
         let mut leases = Vec::with_capacity(messages.len());
-        for Delivered { message, body, .. } in messages {
+        for DeliveredMessage { message, body, .. } in messages {
             let read = |replica: &StateView<'_>| {
                 let view = replica.machine.message(message.job)?;
                 // The delivery may have timed out already.
-                let is_held = view.phase == Phase::InFlight && view.attempt == message.attempt;
+                let is_in_flight = view.phase == Phase::InFlight && view.attempt == message.attempt;
                 let queue = replica
                     .machine
                     .queue(&subscription.queue, replica.now)?
                     .managed;
                 let max_retries = queue.and_then(|managed| managed.policy.max_retries);
-                is_held.then(|| render::delivery(&view, max_retries, replica.now))
+                is_in_flight.then(|| render::delivery(&view, max_retries, replica.now))
             };
             let Ok(Some(mut delivery)) = self.local.read_local(read) else {
                 continue;
@@ -376,7 +382,7 @@ impl Session {
             return Err(Problem::malformed("queue", detail));
         }
         let max = limits::MESSAGE_DELAY_SECONDS_MAX;
-        let delay = within("delay_s", frame.delay_s.unwrap_or(0), 0..=max)?;
+        let delay = check_range("delay_s", frame.delay_s.unwrap_or(0), 0..=max)?;
         let Some(batch) = self.batches.get(&number) else {
             let detail = format!("this worker has no pending batch {number}");
             return Err(Problem::new(Code::MessageNotFound, detail).with_field("batch"));
@@ -384,7 +390,7 @@ impl Session {
         self.auth
             .consumer_of(batch.subscription.queue.as_str())
             .await?;
-        let named = |field: &str, names: &[String]| {
+        let parse_leases = |field: &str, names: &[String]| {
             let names = names.iter().map(|name| {
                 let lease = LeaseId::parse(field, name)?;
                 let detail = format!("batch {number} has no message with the lease_id {name:?}");
@@ -395,19 +401,22 @@ impl Session {
             });
             names.collect::<Result<Vec<_>, Problem>>()
         };
-        let (done, again) = (named("ack", &frame.ack)?, named("retry", &frame.retry)?);
+        let (acked, retried) = (
+            parse_leases("ack", &frame.ack)?,
+            parse_leases("retry", &frame.retry)?,
+        );
         let has_failed = frame.error.is_some();
         let error = truncate_error(frame.error.unwrap_or_default());
         let items = batch.leases.iter().map(|lease| {
-            let is_done = done.contains(lease) || !(has_failed || again.contains(lease));
-            let end = match is_done {
-                true => End::Done,
-                false => End::Fail {
+            let is_acked = acked.contains(lease) || !(has_failed || retried.contains(lease));
+            let disposition = match is_acked {
+                true => Disposition::Ack,
+                false => Disposition::Fail {
                     delay_ms: u64::from(delay) * 1_000,
                     error: error.clone(),
                 },
             };
-            (*lease, end)
+            (*lease, disposition)
         });
         let settled = settle(&self.local, &batch.subscription.queue, items.collect()).await?;
         let results = Settled::new(batch.leases.iter().copied(), settled);

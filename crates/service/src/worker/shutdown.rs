@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-static OPEN: AtomicUsize = AtomicUsize::new(0);
+static OPEN_SESSIONS: AtomicUsize = AtomicUsize::new(0);
 
 /// Counts a session until its closing handshake is complete.
 #[derive(Debug)]
@@ -18,21 +18,21 @@ pub struct OpenSession(());
 impl OpenSession {
     /// Registers a session.
     pub fn register() -> Self {
-        OPEN.fetch_add(1, Ordering::Relaxed);
+        OPEN_SESSIONS.fetch_add(1, Ordering::Relaxed);
         Self(())
     }
 }
 
 impl Drop for OpenSession {
     fn drop(&mut self) {
-        OPEN.fetch_sub(1, Ordering::Relaxed);
+        OPEN_SESSIONS.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Waits until all sessions have closed, or until `limit` has passed.
 pub async fn wait_for_sessions(limit: Duration) {
     let closed = async {
-        while OPEN.load(Ordering::Relaxed) > 0 {
+        while OPEN_SESSIONS.load(Ordering::Relaxed) > 0 {
             sleep(POLL_INTERVAL).await;
         }
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::BoxStream};
 use tokio::{sync::mpsc, time::timeout};
-use trellis_node::{WorkerHears, WorkerSays};
+use trellis_node::{WorkerDownstream, WorkerUpstream};
 
 /// A client that accepts no data for this long is disconnected.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -15,11 +15,11 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// An event on a worker's connection.
 #[derive(Debug)]
-pub enum Incoming {
+pub enum WorkerEvent {
     /// A JSON frame.
     Frame(Bytes),
     /// The worker left cleanly, or the cluster failed. Its messages return without a failure.
-    Left,
+    Closed,
     /// The worker's connection broke. Its deliveries count as failed.
     Disconnected,
 }
@@ -27,7 +27,7 @@ pub enum Incoming {
 /// Carries the frames of [`trellis_api::worker`].
 pub trait WorkerTransport: Send {
     /// Waits for the next event. Must be cancel-safe.
-    fn receive(&mut self) -> impl Future<Output = Incoming> + Send;
+    fn receive(&mut self) -> impl Future<Output = WorkerEvent> + Send;
     /// Sends a frame. Returns false if the connection has failed.
     fn send(&mut self, frame: String) -> impl Future<Output = bool> + Send;
     /// Keeps an idle connection open. Returns false if it has failed.
@@ -40,24 +40,24 @@ pub trait WorkerTransport: Send {
 
 /// The `Link.Work` stream from the node that has the worker's connection.
 pub(crate) struct LinkTransport {
-    pub(crate) incoming: BoxStream<'static, WorkerSays>,
-    pub(crate) outgoing: mpsc::Sender<WorkerHears>,
+    pub(crate) incoming: BoxStream<'static, WorkerUpstream>,
+    pub(crate) outgoing: mpsc::Sender<WorkerDownstream>,
 }
 
 impl WorkerTransport for LinkTransport {
-    async fn receive(&mut self) -> Incoming {
+    async fn receive(&mut self) -> WorkerEvent {
         match self.incoming.next().await {
-            Some(frame) if frame.leaves => Incoming::Left,
-            Some(frame) if frame.disconnected => Incoming::Disconnected,
-            Some(frame) => Incoming::Frame(frame.text.into()),
+            Some(frame) if frame.closed_cleanly => WorkerEvent::Closed,
+            Some(frame) if frame.disconnected => WorkerEvent::Disconnected,
+            Some(frame) => WorkerEvent::Frame(frame.text.into()),
             // The other node or the link to it failed, not the worker.
-            None => Incoming::Left,
+            None => WorkerEvent::Closed,
         }
     }
 
     async fn send(&mut self, text: String) -> bool {
         matches!(
-            timeout(SEND_TIMEOUT, self.outgoing.send(WorkerHears { text })).await,
+            timeout(SEND_TIMEOUT, self.outgoing.send(WorkerDownstream { text })).await,
             Ok(Ok(()))
         )
     }

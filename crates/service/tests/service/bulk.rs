@@ -25,7 +25,14 @@ fn a_move_includes_a_message_that_becomes_due_between_its_requests() {
     let everything = SelectMessages::request(from.clone(), body(json!({"all": true})));
     let mut selection = group.call(everything).expect("a selection").selection;
     let view = |queue| {
-        let read = group.run(async { group.service.local().queue(queue).await.map(|it| it.0) });
+        let read = group.run(async {
+            group
+                .service
+                .local()
+                .queue(queue)
+                .await
+                .map(|reply| reply.0)
+        });
         read.expect("a read").expect("the queue")
     };
     loop {

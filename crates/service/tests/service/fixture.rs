@@ -27,17 +27,17 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn start() -> Self {
-        let mut cluster = Cluster::of(&[NODE]);
+        let mut cluster = Cluster::new(&[NODE]);
         cluster.start(NODE);
         cluster.wait_ready(&[NODE]);
         let node = cluster.node(NODE);
         let loopback: Network = "127.0.0.0/8".parse().expect("a network");
         let settings = PushSettings {
-            guard: UrlPolicy::new([loopback].into_iter().collect()),
-            zone: "UTC".to_owned(),
+            url_policy: UrlPolicy::new([loopback].into_iter().collect()),
+            default_zone: "UTC".to_owned(),
             memory_bytes: 4 << 30,
         };
-        let push = cluster.on(NODE, async {
+        let push = cluster.block_on(NODE, async {
             Push::start(node.clone(), settings, PushMetrics::default())
         });
         let service = QueueService::new(
@@ -46,7 +46,7 @@ impl Group {
             None,
             Default::default(),
         );
-        node.members().set_peer_api(Arc::new(service.clone()));
+        node.cluster().set_peer_api(Arc::new(service.clone()));
         Self { service, cluster }
     }
 
@@ -58,16 +58,16 @@ impl Group {
             groups[1].cluster.address(NODE),
         );
         groups[0]
-            .run(first.members().add_group(&address))
+            .run(first.cluster().add_group(&address))
             .expect("a second group");
         groups[0]
-            .run(first.members().place_tubes("far*", &[1]))
+            .run(first.cluster().place_tubes("far*", &[1]))
             .expect("a placement");
         for group in &groups {
             group.cluster.wait("the routing table", |cluster| {
-                let (_, table) = cluster.node(NODE).members().routing()?;
+                let (_, table) = cluster.node(NODE).cluster().routing()?;
                 table
-                    .taker(&name("far"))
+                    .put_target(&name("far"))
                     .filter(|owner| *owner == GroupId(1))
             });
         }
@@ -75,7 +75,7 @@ impl Group {
     }
 
     pub(crate) fn run<T: Debug>(&self, future: impl Future<Output = T>) -> T {
-        self.cluster.on(NODE, future)
+        self.cluster.block_on(NODE, future)
     }
 
     pub(crate) fn wait(&self, what: &str, is_reached: impl Fn() -> bool) {

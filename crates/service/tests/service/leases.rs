@@ -44,7 +44,9 @@ fn a_pull_that_waits_for_memory_costs_no_attempt() {
     });
     let messages = group.call(pull).expect("pulled").messages;
     assert_eq!(
-        messages.first().map(|it| (it.attempt, it.failures)),
+        messages
+            .first()
+            .map(|received| (received.attempt, received.failures)),
         Some((2, 0))
     );
 }
@@ -92,12 +94,12 @@ fn slow_readers_of_another_queue_excuse_no_timeout() {
 fn a_lasting_outage_of_another_group_excuses_no_timeout() {
     let [near, far] = Group::pair();
     drop(far);
-    let settle_in_vain = || {
+    let settle_unreachable = || {
         let settle = SettleMessages::request(name("far"), body(json!({"ack": ["1.1"]})));
         near.call(settle).expect_err("the group is down");
         std::thread::sleep(Duration::from_millis(50));
     };
-    assert_eq!(failures_after_a_timeout(&near, settle_in_vain), 1);
+    assert_eq!(failures_after_a_timeout(&near, settle_unreachable), 1);
 }
 
 #[test]
@@ -112,5 +114,5 @@ fn a_forwarded_pull_that_gets_no_memory_leaves_no_lease() {
     let refused = near.call(pull.clone()).expect_err("there is no memory");
     assert_eq!(refused.code(), Code::NotServing);
     let messages = far.call(pull).expect("pulled").messages;
-    assert_eq!(messages.first().map(|it| it.failures), Some(0));
+    assert_eq!(messages.first().map(|received| received.failures), Some(0));
 }

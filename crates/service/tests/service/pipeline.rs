@@ -122,9 +122,9 @@ fn one_client_cannot_hold_all_connections() {
     let (first, second) = (group.caller(&["consume:a"]), group.caller(&["consume:b"]));
     let open = || group.service.authorize_worker(&first).ok();
     let all = Capacity::default().connections;
-    let held: Vec<_> = std::iter::from_fn(open).take(all).collect();
-    assert!((all / 2..all).contains(&held.len()), "{}", held.len());
+    let permits: Vec<_> = std::iter::from_fn(open).take(all).collect();
+    assert!((all / 2..all).contains(&permits.len()), "{}", permits.len());
     assert!(group.service.authorize_worker(&second).is_ok());
-    drop(held);
+    drop(permits);
     assert!(open().is_some());
 }

@@ -56,7 +56,7 @@ fn headers_and_the_id_prefix_are_kept_until_they_are_replaced() {
         consumer["url"] = url.as_str().into();
         let consumer = group.call(PutConsumer::request(queue.clone(), body(consumer)));
         consumer
-            .map(|it| (it.headers, it.id_prefix))
+            .map(|saved| (saved.headers, saved.id_prefix))
             .map_err(|problem| problem.code())
     };
     let set = Ok((vec!["x-key".to_owned()], Some("eu-".to_owned())));
@@ -85,12 +85,12 @@ fn headers_and_the_id_prefix_are_kept_until_they_are_replaced() {
 #[test]
 fn only_administrators_see_the_query_of_a_url() {
     let (group, (_listener, url)) = (Group::start(), receiver());
-    let (queue, whole) = (group.create_queue("q"), format!("{url}?key=private"));
-    let consumer = body(json!({"kind": "url", "url": whole}));
+    let (queue, full_url) = (group.create_queue("q"), format!("{url}?key=private"));
+    let consumer = body(json!({"kind": "url", "url": full_url}));
     group
         .call(PutConsumer::request(queue.clone(), consumer))
         .expect("a webhook");
-    for (permission, expected) in [("read:q", url), ("admin:q", whole)] {
+    for (permission, expected) in [("read:q", url), ("admin:q", full_url)] {
         let shown = show(&group, &group.caller(&[permission]), &queue);
         assert_eq!(shown["consumer"]["url"], expected);
     }
@@ -102,7 +102,7 @@ fn removing_a_webhook_removes_only_the_default_concurrency() {
     let queue = group.create_queue("q");
     let default = json!({"kind": "url", "url": url});
     let explicit = json!({"kind": "url", "url": url, "concurrency": 10});
-    for (second, left) in [(&default, Value::Null), (&explicit, json!(10))] {
+    for (second, expected) in [(&default, Value::Null), (&explicit, json!(10))] {
         for consumer in [&default, second] {
             group
                 .call(PutConsumer::request(queue.clone(), body(consumer.clone())))
@@ -114,7 +114,7 @@ fn removing_a_webhook_removes_only_the_default_concurrency() {
         group
             .call(DeleteConsumer::request(queue.clone(), ()))
             .expect("no webhook");
-        assert_eq!(concurrency(), left);
+        assert_eq!(concurrency(), expected);
     }
 }
 
@@ -163,7 +163,8 @@ fn a_retried_manual_run_keeps_the_record_of_a_later_run() {
 #[test]
 fn an_invalid_schedule_name_is_called_a_schedule_name() {
     for name in [String::new(), "a b".to_owned(), "a".repeat(200)] {
-        let problem = trellis_api::schedules::own_queue(&name).expect_err("an invalid name");
+        let problem =
+            trellis_api::schedules::schedule_queue_name(&name).expect_err("an invalid name");
         assert!(problem.detail().contains("schedule name"), "{problem:?}");
     }
 }

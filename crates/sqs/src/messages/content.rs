@@ -111,7 +111,7 @@ pub(super) fn is_text(text: &str) -> bool {
         is_plain & (byte >= b' ') & (byte != 0xEF)
     }) || text
         .chars()
-        .all(|letter| matches!(letter, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..))
+        .all(|character| matches!(character, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..))
 }
 
 fn is_number(text: &str) -> bool {
@@ -141,7 +141,7 @@ pub(super) fn check_attributes(values: BTreeMap<String, AttributeValue>) -> Resu
         let is_reserved = |(prefix, _): (&str, &str)| {
             ["aws", "amazon"]
                 .iter()
-                .any(|it| it.eq_ignore_ascii_case(prefix))
+                .any(|reserved| reserved.eq_ignore_ascii_case(prefix))
         };
         let is_valid = name.len() <= NAME_BYTES_MAX
             && name

@@ -9,25 +9,25 @@ use crate::error::{Kind, Result, invalid};
 
 /// The identifiers of one group. A restored cluster has other ones, so old receipt handles cannot settle its messages.
 #[derive(Clone, Copy)]
-pub(super) struct Ids {
-    cluster: u64,
+pub(super) struct IdCodec {
+    cluster_hash: u64,
 }
 
-impl Ids {
-    pub(super) fn of(local: &LocalQueues) -> Result<Self> {
-        let cluster = local.node()?.members().cluster().unwrap_or_default();
+impl IdCodec {
+    pub(super) fn new(local: &LocalQueues) -> Result<Self> {
+        let cluster_id = local.node()?.cluster().cluster_id().unwrap_or_default();
         Ok(Self {
-            cluster: hash("sqs", cluster.as_bytes())[0],
+            cluster_hash: hash("sqs", cluster_id.as_bytes())[0],
         })
     }
 
     pub(super) fn message_id(self, job: JobId) -> String {
-        message_uuid(self.cluster, job)
+        message_uuid(self.cluster_hash, job)
     }
 
     pub(super) fn receipt_handle(self, queue: &TubeName, lease: LeaseId) -> String {
         let mut checksum = crc32c(queue.as_str().as_bytes());
-        for word in [self.cluster, lease.job.0, lease.attempt.into()] {
+        for word in [self.cluster_hash, lease.job.0, lease.attempt.into()] {
             checksum = crc32c_append(checksum, &word.to_le_bytes());
         }
         format!("{}-{}-{checksum:08x}", lease.job, lease.attempt)

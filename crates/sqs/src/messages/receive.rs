@@ -13,21 +13,21 @@ use trellis_api::{
     sqs::WAIT_SECONDS_MAX,
     tokens::Access,
 };
-use trellis_push::Kind as ConsumerKind;
+use trellis_push::DeliveryKind as ConsumerKind;
 use trellis_queue::{
     Protocol,
-    managed::{End, MessageView, Pull, Request},
+    managed::{Disposition, IdempotencyKey, MessageView, PullCommand},
 };
 use trellis_service::{
-    Calendar, LeaseGuard, Leased, LeasedMessage, check_consumer, hash, lease, settle,
+    Calendar, LeaseGuard, LeasedMessage, PullResult, check_consumer, hash, pull_leases, settle,
 };
 use trellis_types::Seconds;
 
 use super::{
     content::{self, AttributeValue, TRACE_HEADER},
-    ids::{Ids, check_token, sequence_number, unverified_lease},
+    ids::{IdCodec, check_token, sequence_number, unverified_lease},
     send::content_dedup_id,
-    settle::end_after,
+    settle::visibility_disposition,
 };
 use crate::{
     context::Context,
@@ -125,9 +125,9 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
             "ReceiveRequestAttemptId applies only to FIFO queues",
         ));
     }
-    let pull = Pull {
+    let pull = PullCommand {
         tube: name,
-        max: max.unwrap_or(1),
+        messages_max: max.unwrap_or(1),
         bytes_max: cx.local.pulled_bytes_max(),
         // Always given, because a beanstalkd job has its own time to run.
         timeout: Some(if visibility == 0 {
@@ -137,16 +137,16 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         }),
         wait: Some(Seconds(wait.unwrap_or(queue.sqs.wait_s))),
         lease: true,
-        request: attempt_id.map(|id| request_id(cx, &id)).transpose()?,
-        only: None,
-        runs: queue.is_fifo(),
+        idempotency_key: attempt_id.map(|id| request_id(cx, &id)).transpose()?,
+        only_message: None,
+        consecutive: queue.is_fifo(),
         worker: Some(cx.caller.as_worker(Protocol::Sqs)),
     };
-    let ids = Ids::of(cx.local)?;
-    let leased = lease(cx.local, cx.caller, pull).await?;
+    let ids = IdCodec::new(cx.local)?;
+    let leased = pull_leases(cx.local, cx.caller, pull).await?;
     // A repeated request starts the visibility timeout again.
     if visibility == 0 || leased.replayed {
-        end_all(cx, &queue, &leased, end_after(visibility)).await;
+        settle_leased(cx, &queue, &leased, visibility_disposition(visibility)).await;
     }
     let renderer = Renderer {
         cx,
@@ -162,7 +162,7 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         .map(|message| renderer.message(message))
         .collect();
     let mut response = response::encode(&Received { messages });
-    response.extensions_mut().insert(leased.new);
+    response.extensions_mut().insert(leased.new_leases);
     if leased.replayed {
         response
             .headers_mut()
@@ -184,22 +184,27 @@ pub(crate) fn new_leases_in(response: &RawResponse) -> Vec<Lease> {
         .collect()
 }
 
-fn request_id(cx: &Context<'_>, attempt_id: &str) -> Result<Request> {
+fn request_id(cx: &Context<'_>, attempt_id: &str) -> Result<IdempotencyKey> {
     check_token("ReceiveRequestAttemptId", attempt_id)?;
     let scoped = format!("{} {attempt_id}", cx.caller.identity().unwrap_or_default());
-    Ok(Request {
+    Ok(IdempotencyKey {
         hash: hash("sqs receive", scoped.as_bytes()),
-        scoped: None,
+        scoped_hash: None,
         fingerprint: 0,
     })
 }
 
 /// If this fails, the client still gets the messages, and their leases expire without counting as failures.
-async fn end_all(cx: &Context<'_>, queue: &Settings, leased: &Leased, end: End) {
+async fn settle_leased(
+    cx: &Context<'_>,
+    queue: &Settings,
+    leased: &PullResult,
+    disposition: Disposition,
+) {
     let items: Vec<_> = leased
         .messages
         .iter()
-        .map(|it| (lease_of(&it.view), end.clone()))
+        .map(|message| (lease_of(&message.view), disposition.clone()))
         .collect();
     let guard = LeaseGuard::new(cx.local, &queue.name, !items.is_empty());
     if !items.is_empty() && settle(cx.local, &queue.name, items).await.is_ok() {
@@ -217,7 +222,7 @@ fn lease_of(view: &MessageView) -> LeaseId {
 struct Renderer<'a> {
     cx: &'a Context<'a>,
     queue: &'a Settings,
-    ids: Ids,
+    ids: IdCodec,
     calendar: Calendar,
     system_names: Vec<String>,
     attribute_names: Vec<String>,
@@ -268,11 +273,15 @@ impl Renderer<'_> {
         let (view, endpoint, is_fifo) = (&leased.view, &self.cx.endpoint, self.queue.is_fifo());
         // The attempt number would include deliveries that the cluster interrupted, and those before a redrive.
         let source = view
-            .death
+            .dead_letter
             .as_ref()
-            .filter(|death| death.queue != view.queue);
-        let earlier = u64::from(view.failures) + source.map_or(0, |death| death.failures.into());
-        let first = view.first_delivered.filter(|_| earlier > 0).or(view.since);
+            .filter(|dead_letter| dead_letter.queue != view.queue);
+        let earlier_receives =
+            u64::from(view.failures) + source.map_or(0, |dead_letter| dead_letter.failures.into());
+        let first = view
+            .first_delivered
+            .filter(|_| earlier_receives > 0)
+            .or(view.reserved_at);
         let time = |at| self.calendar.unix_ms(at).to_string();
         let mut found = BTreeMap::new();
         let mut add = |name: &'static str, value: &dyn Fn() -> Option<String>| {
@@ -286,10 +295,10 @@ impl Renderer<'_> {
         };
         add("ApproximateFirstReceiveTimestamp", &|| first.map(time));
         add("ApproximateReceiveCount", &|| {
-            Some((earlier + 1).to_string())
+            Some((earlier_receives + 1).to_string())
         });
         add("DeadLetterQueueSourceArn", &|| {
-            source.map(|death| endpoint.arn(&death.queue))
+            source.map(|dead_letter| endpoint.arn(&dead_letter.queue))
         });
         add("SenderId", &|| Some(endpoint.account.clone()));
         add("SentTimestamp", &|| Some(time(view.created)));

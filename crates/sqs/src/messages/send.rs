@@ -9,7 +9,7 @@ use trellis_api::{
     sqs::{DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX, has_fifo_name},
     tokens::Access,
 };
-use trellis_queue::managed::{self, Dedup, DedupMode, Message, Order, Sent};
+use trellis_queue::managed::{self, Dedup, DedupMode, Message, QueuePosition, SendOutcome};
 use trellis_service::hash;
 use trellis_tls::sha256;
 use trellis_types::{Priority, limits};
@@ -17,7 +17,7 @@ use trellis_types::{Priority, limits};
 use super::{
     batch::{Batch, BatchResult, check_ids},
     content::{self, AttributeValue, TRACE_HEADER},
-    ids::{Ids, check_token, sequence_number},
+    ids::{IdCodec, check_token, sequence_number},
 };
 use crate::{
     context::Context,
@@ -125,20 +125,20 @@ async fn send_all(
     if messages.is_empty() {
         return Ok(prepared);
     }
-    let ids = Ids::of(cx.local)?;
-    let send = managed::Send {
+    let ids = IdCodec::new(cx.local)?;
+    let send = managed::SendCommand {
         tube: queue.name.clone(),
-        request: None,
+        idempotency_key: None,
         messages,
     };
     let mut outcomes = cx.local.execute(send).await?.into_iter();
     let mut complete = |result: SentMessage| match outcomes.next() {
-        Some(Sent::New(job) | Sent::Duplicate(job)) => Ok(SentMessage {
+        Some(SendOutcome::New(job) | SendOutcome::Duplicate(job)) => Ok(SentMessage {
             message_id: ids.message_id(job),
             sequence_number: queue.is_fifo().then(|| sequence_number(job)),
             ..result
         }),
-        Some(Sent::Refused(refusal)) => Err(Problem::from(refusal).into()),
+        Some(SendOutcome::Refused(refusal)) => Err(Problem::from(refusal).into()),
         None => Err(Problem::unexpected().into()),
     };
     Ok(prepared
@@ -248,7 +248,7 @@ impl NewMessage {
             attributes,
             trace_header: system
                 .remove(TRACE_HEADER)
-                .map(|it| it.value)
+                .map(|attribute| attribute.value)
                 .or_else(|| cx.trace.clone()),
             dedup_id: self.message_deduplication_id,
         };
@@ -259,9 +259,9 @@ impl NewMessage {
             trailer_bytes,
             priority: Priority(limits::MESSAGE_PRIORITY_DEFAULT),
             delay_ms,
-            in_turn: queue.is_fifo(),
+            keeps_key_order: queue.is_fifo(),
             ttr: None,
-            order: Order::Own,
+            position: QueuePosition::Default,
             key: self.message_group_id,
             labels: Vec::new(),
             dedup,

@@ -2,13 +2,13 @@
 
 use serde::Deserialize;
 use trellis_api::{Problem, fields::LeaseId, tokens::Access};
-use trellis_queue::managed::{End, Settled};
+use trellis_queue::managed::{Disposition, SettleOutcome};
 use trellis_service::settle;
 use trellis_types::Seconds;
 
 use super::{
     batch::{Batch, BatchResult, check_ids},
-    ids::Ids,
+    ids::IdCodec,
 };
 use crate::{
     context::Context,
@@ -48,7 +48,13 @@ pub(crate) struct VisibilityEntry {
 }
 
 pub(crate) async fn delete(cx: &Context<'_>, request: DeleteMessage) -> Result<Empty> {
-    settle_one(cx, &request.queue_url, request.receipt_handle, End::Done).await
+    settle_one(
+        cx,
+        &request.queue_url,
+        request.receipt_handle,
+        Disposition::Ack,
+    )
+    .await
 }
 
 pub(crate) async fn change_visibility(
@@ -72,7 +78,7 @@ pub(crate) async fn delete_batch(
     let entries = request
         .entries
         .into_iter()
-        .map(|entry| (entry.receipt_handle, Ok(End::Done)));
+        .map(|entry| (entry.receipt_handle, Ok(Disposition::Ack)));
     Ok(BatchResult::new(
         ids,
         settle_all(cx, &request.queue_url, entries.collect()).await?,
@@ -96,26 +102,33 @@ pub(crate) async fn change_visibility_batch(
     ))
 }
 
-fn parse_visibility(seconds: Option<i64>) -> Result<End> {
+fn parse_visibility(seconds: Option<i64>) -> Result<Disposition> {
     let seconds = within("VisibilityTimeout", seconds, 0..=VISIBILITY_SECONDS_MAX)?;
     seconds
-        .map(end_after)
+        .map(visibility_disposition)
         .ok_or_else(|| missing("VisibilityTimeout"))
 }
 
 /// A visibility timeout of 0 is a failure rather than a release, so that it leads to the dead-letter queue.
-pub(super) fn end_after(seconds: u32) -> End {
+pub(super) fn visibility_disposition(seconds: u32) -> Disposition {
     match seconds {
-        0 => End::Fail {
+        0 => Disposition::Fail {
             delay_ms: 0,
             error: "the consumer set the visibility timeout to 0".to_owned(),
         },
-        _ => End::Extend(Seconds(seconds)),
+        _ => Disposition::Extend(Seconds(seconds)),
     }
 }
 
-async fn settle_one(cx: &Context<'_>, url: &str, handle: String, end: End) -> Result<Empty> {
-    let result = settle_all(cx, url, vec![(handle, Ok(end))]).await?.pop();
+async fn settle_one(
+    cx: &Context<'_>,
+    url: &str,
+    handle: String,
+    disposition: Disposition,
+) -> Result<Empty> {
+    let result = settle_all(cx, url, vec![(handle, Ok(disposition))])
+        .await?
+        .pop();
     result.unwrap_or_else(|| Err(Problem::unexpected().into()))
 }
 
@@ -123,25 +136,25 @@ async fn settle_one(cx: &Context<'_>, url: &str, handle: String, end: End) -> Re
 async fn settle_all(
     cx: &Context<'_>,
     url: &str,
-    entries: Vec<(String, Result<End>)>,
+    entries: Vec<(String, Result<Disposition>)>,
 ) -> Result<Vec<Result<Empty>>> {
     let name = cx.queue_name(url, Access::Consume)?;
     lookup::settings(cx.local, &name).await?;
-    let ids = Ids::of(cx.local)?;
+    let ids = IdCodec::new(cx.local)?;
     let parsed = entries
         .into_iter()
-        .map(|(handle, end)| Ok((ids.parse_receipt_handle(&name, &handle)?, end?)));
-    let parsed: Vec<Result<(LeaseId, End)>> = parsed.collect();
+        .map(|(handle, disposition)| Ok((ids.parse_receipt_handle(&name, &handle)?, disposition?)));
+    let parsed: Vec<Result<(LeaseId, Disposition)>> = parsed.collect();
     let valid: Vec<_> = parsed.iter().flatten().cloned().collect();
     let mut outcomes = match valid.is_empty() {
         true => Vec::new(),
         false => settle(cx.local, &name, valid).await?,
     }
     .into_iter();
-    let mut complete = |(lease, end): (LeaseId, End)| {
-        interpret(
+    let mut complete = |(lease, disposition): (LeaseId, Disposition)| {
+        settlement_result(
             lease,
-            &end,
+            &disposition,
             outcomes.next().ok_or_else(Problem::unexpected)?,
         )
     };
@@ -151,12 +164,16 @@ async fn settle_all(
         .collect())
 }
 
-fn interpret(lease: LeaseId, end: &End, outcome: Settled) -> Result<Empty> {
-    let has_expired = outcome == Settled::Stale(lease.attempt);
-    match (end, outcome) {
+fn settlement_result(
+    lease: LeaseId,
+    disposition: &Disposition,
+    outcome: SettleOutcome,
+) -> Result<Empty> {
+    let has_expired = outcome == SettleOutcome::Stale(lease.attempt);
+    match (disposition, outcome) {
         // As on AWS, a delete succeeds even if its handle is outdated, and then has no effect.
-        (End::Done, _) | (_, Settled::Done) => Ok(Empty {}),
-        (End::Fail { .. }, _) if has_expired => Ok(Empty {}),
+        (Disposition::Ack, _) | (_, SettleOutcome::Applied) => Ok(Empty {}),
+        (Disposition::Fail { .. }, _) if has_expired => Ok(Empty {}),
         _ if has_expired => Err(Kind::MessageNotInflight
             .error("the visibility timeout of the message has already expired")),
         _ => Err(invalid(

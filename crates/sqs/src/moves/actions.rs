@@ -89,8 +89,8 @@ pub(crate) async fn start(cx: &Context<'_>, request: StartTask) -> Result<TaskHa
         request.max_number_of_messages_per_second,
         1..=500,
     )?;
-    let (view, managed) = lookup::current(cx.local, &source).await?;
-    if managed.feeders == 0 {
+    let (view, managed) = lookup::current_queue(cx.local, &source).await?;
+    if managed.dead_letter_sources == 0 {
         return Err(invalid(
             "the source must be the dead-letter queue of another queue",
         ));
@@ -98,7 +98,7 @@ pub(crate) async fn start(cx: &Context<'_>, request: StartTask) -> Result<TaskHa
     if let Some(destination) = &destination {
         check_destination(
             cx,
-            &Settings::new(&source, managed.policy, &managed.notes),
+            &Settings::new(&source, managed.policy, &managed.annotations),
             destination,
         )?;
     }
@@ -133,7 +133,7 @@ pub(crate) async fn start(cx: &Context<'_>, request: StartTask) -> Result<TaskHa
 
 fn check_destination(cx: &Context<'_>, source: &Settings, destination: &TubeName) -> Result<()> {
     check_same_group(cx.local, &source.name, "DestinationArn", destination)?;
-    match lookup::applied(cx.local, destination)? {
+    match lookup::applied_settings(cx.local, destination)? {
         None => Err(Kind::ResourceNotFoundException.error(format!(
             "the destination queue {destination} does not exist"
         ))),

@@ -9,7 +9,7 @@ use tokio::{
 use trellis_api::{Code, Problem};
 use trellis_queue::{
     Machine,
-    managed::{Action, DocumentKind},
+    managed::{BulkOperation, DocumentKind},
 };
 use trellis_service::{LocalQueues, Selection, act_on_selection};
 use trellis_types::{TubeName, limits};
@@ -28,7 +28,7 @@ pub async fn run_move_tasks(local: LocalQueues) {
     loop {
         sleep(POLL_INTERVAL).await;
         workers.retain(|_, worker| !worker.is_finished());
-        if !leads(&local) {
+        if !is_leader(&local) {
             continue;
         }
         let pending = local.read_local(|replica| pending_work(replica.machine, &mut idle));
@@ -40,11 +40,11 @@ pub async fn run_move_tasks(local: LocalQueues) {
     }
 }
 
-fn leads(local: &LocalQueues) -> bool {
-    local.node().is_ok_and(|node| node.core().leads())
+fn is_leader(local: &LocalQueues) -> bool {
+    local.node().is_ok_and(|node| node.data_plane().is_leader())
 }
 
-enum Work {
+enum MoveWork {
     Run,
     /// The document of this version has outlived its queue.
     Remove(u64),
@@ -53,28 +53,30 @@ enum Work {
 fn pending_work(
     machine: &Machine,
     idle: &mut BTreeMap<TubeName, (u64, u64)>,
-) -> Vec<(TubeName, Work)> {
+) -> Vec<(TubeName, MoveWork)> {
     let mut pending = Vec::new();
-    let known = std::mem::take(idle);
+    let previously_idle = std::mem::take(idle);
     for document in machine.documents(DocumentKind::Task) {
         let Ok(queue) = TubeName::parse(document.name.as_bytes()) else {
             continue;
         };
         let versions = (
             document.version,
-            machine.settings(&queue).map_or(0, |(it, _)| it.version),
+            machine
+                .settings(&queue)
+                .map_or(0, |(found, _)| found.version),
         );
-        if known.get(&queue) != Some(&versions) {
+        if previously_idle.get(&queue) != Some(&versions) {
             match Tasks::read(machine, &queue)
-                .and_then(|(it, _)| it.tasks.first().map(Task::is_running))
+                .and_then(|(found, _)| found.tasks.first().map(Task::is_running))
             {
                 Some(false) => {}
                 Some(true) => {
-                    pending.push((queue, Work::Run));
+                    pending.push((queue, MoveWork::Run));
                     continue;
                 }
                 None => {
-                    pending.push((queue, Work::Remove(document.version)));
+                    pending.push((queue, MoveWork::Remove(document.version)));
                     continue;
                 }
             }
@@ -85,10 +87,10 @@ fn pending_work(
 }
 
 /// After an error, the next poll starts the work again.
-async fn perform(local: LocalQueues, queue: TubeName, work: Work) {
+async fn perform(local: LocalQueues, queue: TubeName, work: MoveWork) {
     let result = match work {
-        Work::Run => run(&local, &queue).await,
-        Work::Remove(version) => local
+        MoveWork::Run => run(&local, &queue).await,
+        MoveWork::Remove(version) => local
             .replace_document(DocumentKind::Task, queue.as_str(), version, None)
             .await
             .map_err(Into::into),
@@ -99,7 +101,7 @@ async fn perform(local: LocalQueues, queue: TubeName, work: Work) {
 }
 
 async fn run(local: &LocalQueues, queue: &TubeName) -> Result<()> {
-    while leads(local) {
+    while is_leader(local) {
         let start = Instant::now();
         let Some(task) = Tasks::current(local, queue)
             .await?
@@ -114,9 +116,13 @@ async fn run(local: &LocalQueues, queue: &TubeName) -> Result<()> {
             break;
         };
         let mut moved_before_pass = task.moved_before_pass;
-        let (moved, status) = if selection.left() > 0 {
-            let action = task.destination.map_or(Action::Redrive, Action::Move);
-            let limit = task.rate.map_or(limits::ACTED_ON_MAX as u64, u64::from);
+        let (moved, status) = if selection.remaining() > 0 {
+            let action = task
+                .destination
+                .map_or(BulkOperation::Redrive, BulkOperation::Move);
+            let limit = task
+                .rate
+                .map_or(limits::BULK_MESSAGES_MAX as u64, u64::from);
             step(local, selection, &action, limit).await?
         } else if !selection.search_again() {
             (0, Status::Completed)
@@ -152,11 +158,11 @@ async fn run(local: &LocalQueues, queue: &TubeName) -> Result<()> {
 async fn step(
     local: &LocalQueues,
     mut selection: Box<Selection>,
-    action: &Action,
+    action: &BulkOperation,
     limit: u64,
 ) -> Result<(u64, Status), Problem> {
     // Otherwise a plain tube of that name would receive the messages.
-    if let Action::Move(to) = action
+    if let BulkOperation::Move(to) = action
         && !local.read_local(|replica| replica.machine.is_queue(to))?
     {
         return Ok((

@@ -9,7 +9,7 @@ use trellis_types::TubeName;
 
 use crate::error::{Kind, Result};
 
-const KEPT_MAX: usize = 10;
+const TASKS_KEPT_MAX: usize = 10;
 const ATTEMPTS_MAX: usize = 10;
 
 /// The document has the name of the queue.
@@ -58,16 +58,16 @@ impl Tasks {
     pub(super) fn read(machine: &Machine, queue: &TubeName) -> Option<(Self, u64)> {
         let salt = machine
             .settings(queue)
-            .filter(|(it, _)| !it.deleting)?
+            .filter(|(found, _)| !found.deleting)?
             .0
             .salt;
         let document = machine.document(DocumentKind::Task, queue.as_str());
-        let stored = document.and_then(|it| serde_json::from_slice::<Self>(&it.value).ok());
-        let tasks = stored.filter(|it| it.salt == salt).unwrap_or(Self {
+        let stored = document.and_then(|found| serde_json::from_slice::<Self>(&found.value).ok());
+        let tasks = stored.filter(|found| found.salt == salt).unwrap_or(Self {
             salt,
             tasks: Vec::new(),
         });
-        Some((tasks, document.map_or(0, |it| it.version)))
+        Some((tasks, document.map_or(0, |found| found.version)))
     }
 
     /// As [`Self::read`], linearizably.
@@ -88,7 +88,7 @@ impl Tasks {
         for _ in 0..ATTEMPTS_MAX {
             let (mut document, version) = Self::current(local, queue).await?;
             let result = modify(&mut document.tasks)?;
-            document.tasks.truncate(KEPT_MAX);
+            document.tasks.truncate(TASKS_KEPT_MAX);
             let value = serde_json::to_vec(&document).map_err(|_| Problem::unexpected())?;
             match local
                 .replace_document(

@@ -7,7 +7,7 @@ use trellis_types::Seconds;
 
 use super::{
     redrive,
-    settings::{Draft, Settings, VISIBILITY_SECONDS_MAX},
+    settings::{Settings, SettingsDraft, VISIBILITY_SECONDS_MAX},
 };
 use crate::{
     endpoint::Endpoint,
@@ -18,14 +18,14 @@ const RETENTION_SECONDS_MAX: u32 = 14 * 86_400;
 /// Some values are JSON documents, which take many times their size in memory.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
 /// Known attributes that a queue need not have.
-pub(super) const OPTIONAL: [&str; 5] = [
+pub(super) const OPTIONAL_ATTRIBUTES: [&str; 5] = [
     "Policy",
     "RedrivePolicy",
     "RedriveAllowPolicy",
     "KmsMasterKeyId",
     "KmsDataKeyReusePeriodSeconds",
 ];
-const SCOPES: [&str; 2] = ["queue", "messageGroup"];
+const DEDUP_SCOPES: [&str; 2] = ["queue", "messageGroup"];
 const THROUGHPUT_LIMITS: [&str; 2] = ["perQueue", "perMessageGroupId"];
 
 /// The attributes that a client can set.
@@ -37,7 +37,7 @@ pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> BTreeMap<&'sta
         (
             "MessageRetentionPeriod",
             retention
-                .map_or(RETENTION_SECONDS_MAX, |it| it.0)
+                .map_or(RETENTION_SECONDS_MAX, |period| period.0)
                 .to_string(),
         ),
         ("ReceiveMessageWaitTimeSeconds", sqs.wait_s.to_string()),
@@ -56,7 +56,7 @@ pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> BTreeMap<&'sta
             ("ContentBasedDeduplication", sqs.content_dedup.to_string()),
             (
                 "DeduplicationScope",
-                SCOPES[usize::from(sqs.dedup_per_group)].to_owned(),
+                DEDUP_SCOPES[usize::from(sqs.dedup_per_group)].to_owned(),
             ),
             (
                 "FifoThroughputLimit",
@@ -69,7 +69,7 @@ pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> BTreeMap<&'sta
 
 pub(super) fn apply(
     endpoint: &Endpoint,
-    draft: &mut Draft,
+    draft: &mut SettingsDraft,
     attributes: &BTreeMap<String, String>,
 ) -> Result<()> {
     for (name, value) in attributes {
@@ -88,7 +88,7 @@ pub(super) fn apply(
     }
 }
 
-fn set(endpoint: &Endpoint, draft: &mut Draft, attribute: Attribute<'_>) -> Result<()> {
+fn set(endpoint: &Endpoint, draft: &mut SettingsDraft, attribute: Attribute<'_>) -> Result<()> {
     let is_fifo = draft.settings.is_fifo();
     let Settings { policy, sqs, .. } = &mut draft.settings;
     let unsupported = |reason: &str| {
@@ -112,7 +112,9 @@ fn set(endpoint: &Endpoint, draft: &mut Draft, attribute: Attribute<'_>) -> Resu
         "FifoQueue" if attribute.flag()? == is_fifo => {}
         "FifoQueue" => return Err(Kind::InvalidAttributeName.error("FifoQueue cannot be changed")),
         "ContentBasedDeduplication" if is_fifo => sqs.content_dedup = attribute.flag()?,
-        "DeduplicationScope" if is_fifo => sqs.dedup_per_group = attribute.is_second_of(SCOPES)?,
+        "DeduplicationScope" if is_fifo => {
+            sqs.dedup_per_group = attribute.is_second_of(DEDUP_SCOPES)?
+        }
         "FifoThroughputLimit" if is_fifo => {
             sqs.throughput_per_group = attribute.is_second_of(THROUGHPUT_LIMITS)?
         }
@@ -162,13 +164,13 @@ impl Attribute<'_> {
         self.is_second_of(["false", "true"])
     }
 
-    fn is_second_of(self, words: [&str; 2]) -> Result<bool> {
-        let position = words
+    fn is_second_of(self, choices: [&str; 2]) -> Result<bool> {
+        let position = choices
             .iter()
-            .position(|word| word.eq_ignore_ascii_case(self.value));
+            .position(|choice| choice.eq_ignore_ascii_case(self.value));
         position
             .map(|position| position == 1)
-            .ok_or_else(|| self.invalid(&words.join(" or ")))
+            .ok_or_else(|| self.invalid(&choices.join(" or ")))
     }
 
     fn invalid(self, expected: &str) -> Error {

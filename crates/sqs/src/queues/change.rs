@@ -8,7 +8,7 @@ use trellis_queue::managed::ManagedView;
 use trellis_service::update_queue;
 use trellis_types::TubeName;
 
-use super::{attributes, lookup, redrive, settings::Draft};
+use super::{attributes, lookup, redrive, settings::SettingsDraft};
 use crate::{
     context::Context,
     error::{Result, missing},
@@ -60,7 +60,7 @@ pub(crate) async fn untag(cx: &Context<'_>, request: UntagQueue) -> Result<Empty
     let name = cx.queue_name(&request.queue_url, Access::Admin)?;
     let change = update(cx, &name, |draft| {
         draft
-            .notes
+            .annotations
             .tags
             .retain(|key, _| !request.tag_keys.contains(key));
         Ok(())
@@ -73,14 +73,14 @@ pub(crate) async fn untag(cx: &Context<'_>, request: UntagQueue) -> Result<Empty
 pub(super) async fn update(
     cx: &Context<'_>,
     name: &TubeName,
-    modify: impl Fn(&mut Draft) -> Result<()>,
+    modify: impl Fn(&mut SettingsDraft) -> Result<()>,
 ) -> Result<Option<u64>> {
     lookup::check_level(cx.local).await?;
     let change = |before: Option<&ManagedView>| -> Result<_> {
         let before = before
-            .filter(|it| !it.deleting)
+            .filter(|queue| !queue.deleting)
             .ok_or_else(|| Problem::no_queue(name.as_str()))?;
-        let mut draft = Draft::new(name, before.policy.clone(), &before.notes);
+        let mut draft = SettingsDraft::new(name, before.policy.clone(), &before.annotations);
         modify(&mut draft)?;
         redrive::check_target(cx, Some(before), &draft.settings)?;
         Ok(draft.into_stored())

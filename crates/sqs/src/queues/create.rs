@@ -16,7 +16,7 @@ use super::{
     lookup,
     read::QueueUrl,
     redrive,
-    settings::Draft,
+    settings::SettingsDraft,
 };
 use crate::{
     context::Context,
@@ -42,12 +42,12 @@ pub(crate) async fn create(cx: &Context<'_>, request: CreateQueue) -> Result<Que
     // Workers that start together all create their queue, so a conflict is no error.
     for _ in 0..2 {
         let view = cx.local.queue(&name).await?.0;
-        let has_jobs = view
-            .as_ref()
-            .is_some_and(|it| it.ready + it.delayed + it.in_flight + it.buried > 0);
+        let has_jobs = view.as_ref().is_some_and(|counts| {
+            counts.ready + counts.delayed + counts.in_flight + counts.buried > 0
+        });
         let result = match view.and_then(|view| view.managed) {
-            Some(existing) => compare(cx, &request, &name, existing),
-            None => insert(cx, &request, &name, has_jobs).await,
+            Some(existing) => check_matches_existing(cx, &request, &name, existing),
+            None => create_new(cx, &request, &name, has_jobs).await,
         };
         if !matches!(&result, Err(Error::Service(problem)) if problem.code() == Code::Conflict) {
             return result.map(|()| QueueUrl::new(cx, &name));
@@ -80,7 +80,7 @@ impl CreateQueue {
 }
 
 /// Of the attributes and tags, only those that the request names must match.
-fn compare(
+fn check_matches_existing(
     cx: &Context<'_>,
     request: &CreateQueue,
     name: &TubeName,
@@ -96,12 +96,12 @@ fn compare(
             "the queue already exists and {mismatch}; convert it with `trellis queues set {name} --sqs`"
         )));
     }
-    let differs = |what: &str| {
+    let differs = |attribute_name: &str| {
         Kind::QueueNameExists.error(format!(
-            "the queue already exists with a different value for {what}"
+            "the queue already exists with a different value for {attribute_name}"
         ))
     };
-    let existing = Draft::new(name, existing.policy, &existing.notes);
+    let existing = SettingsDraft::new(name, existing.policy, &existing.annotations);
     if request
         .is_fifo()?
         .is_some_and(|is_fifo| is_fifo != existing.settings.is_fifo())
@@ -119,12 +119,12 @@ fn compare(
         .find(|name| before.get(name.as_str()) != after.get(name.as_str()))
     {
         Some(attribute) => Err(differs(attribute)),
-        None if wanted.notes.tags != existing.notes.tags => Err(differs("a tag")),
+        None if wanted.annotations.tags != existing.annotations.tags => Err(differs("a tag")),
         None => Ok(()),
     }
 }
 
-async fn insert(
+async fn create_new(
     cx: &Context<'_>,
     request: &CreateQueue,
     name: &TubeName,
@@ -137,19 +137,19 @@ async fn insert(
             "the name must end with {FIFO_SUFFIX} if, and only if, FifoQueue is true"
         )));
     }
-    let mut draft = Draft::new(name, default_policy(name, has_jobs), &[]);
+    let mut draft = SettingsDraft::new(name, default_policy(name, has_jobs), &[]);
     attributes::apply(&cx.endpoint, &mut draft, &request.attributes)?;
     draft.add_tags(&request.tags)?;
     redrive::check_target(cx, None, &draft.settings)?;
     let now = lookup::wall_ms(cx.local)? / 1_000;
     (draft.settings.sqs.created, draft.settings.sqs.modified) = (now, now);
-    let (policy, notes) = draft.into_stored();
+    let (policy, annotations) = draft.into_stored();
     let set = SetQueue {
         tube: name.clone(),
         version: Some(0),
         policy,
         salt: rand::random(),
-        notes,
+        annotations,
     };
     let subject = format!("{name} {:?}", request.attributes);
     cx.audit(subject, async {

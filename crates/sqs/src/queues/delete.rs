@@ -25,8 +25,8 @@ pub(crate) async fn delete(cx: &Context<'_>, request: QueueUrl) -> Result<Empty>
 }
 
 async fn remove(cx: &Context<'_>, name: &TubeName) -> Result<Option<u64>> {
-    let (_, managed) = lookup::current(cx.local, name).await?;
-    if managed.feeders > 0 {
+    let (_, managed) = lookup::current_queue(cx.local, name).await?;
+    if managed.dead_letter_sources > 0 {
         detach_sources(cx, name).await?;
     }
     let messages = cx.local.backlog(name);

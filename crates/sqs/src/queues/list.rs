@@ -52,21 +52,21 @@ pub(crate) enum List {
 
 pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List> {
     let page = Page::new(request.next_token, request.max_results)?;
-    let own = cx.local.read_linearizable(|replica| {
+    let local_names = cx.local.read_linearizable(|replica| {
         let queues = replica
             .machine
             .queues()
             .filter(|(_, queue)| !queue.deleting);
         queues.map(|(name, _)| name.clone()).collect()
     });
-    let mut names = visible(cx, own.await?);
+    let mut names = visible(cx, local_names.await?);
     if cx.caller.is_forwarded() {
         return Ok(List::Names(names));
     }
     lookup::check_level(cx.local).await?;
-    let (members, raw) = (cx.local.node()?.members(), cx.to_forwarded());
+    let (cluster, raw) = (cx.local.node()?.cluster(), cx.to_forwarded());
     for (group, found) in
-        query_other_groups::<Vec<String>>(members, cx.caller, &raw, GROUP_TIMEOUT).await
+        query_other_groups::<Vec<String>>(cluster, cx.caller, &raw, GROUP_TIMEOUT).await
     {
         // A partial list would make tools believe that queues were deleted.
         let unavailable = || {
@@ -100,7 +100,7 @@ pub(crate) async fn sources(cx: &Context<'_>, request: ListSources) -> Result<Li
 fn visible(cx: &Context<'_>, names: Vec<TubeName>) -> Vec<String> {
     names
         .iter()
-        .filter(|name| cx.may_see(name))
+        .filter(|name| cx.may_look_up(name))
         .map(TubeName::to_string)
         .collect()
 }

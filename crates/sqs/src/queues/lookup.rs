@@ -15,26 +15,26 @@ pub(crate) async fn check_level(local: &LocalQueues) -> Result<()> {
 }
 
 /// The settings as this node has applied them.
-pub(crate) fn applied(local: &LocalQueues, name: &TubeName) -> Result<Option<Settings>> {
+pub(crate) fn applied_settings(local: &LocalQueues, name: &TubeName) -> Result<Option<Settings>> {
     let found = local.read_local(|replica| {
         let (queue, _) = replica.machine.settings(name)?;
-        (!queue.deleting).then(|| (queue.policy.clone(), queue.notes.clone()))
+        (!queue.deleting).then(|| (queue.policy.clone(), queue.annotations.clone()))
     })?;
-    Ok(found.map(|(policy, notes)| Settings::new(name, policy, &notes)))
+    Ok(found.map(|(policy, annotations)| Settings::new(name, policy, &annotations)))
 }
 
 /// The settings, without a round trip to the leader unless the queue seems to be missing.
 pub(crate) async fn settings(local: &LocalQueues, name: &TubeName) -> Result<Settings> {
     check_level(local).await?;
-    if let Some(settings) = applied(local, name)? {
+    if let Some(settings) = applied_settings(local, name)? {
         return Ok(settings);
     }
     local.catch_up().await?;
-    applied(local, name)?.ok_or_else(|| Problem::no_queue(name.as_str()).into())
+    applied_settings(local, name)?.ok_or_else(|| Problem::no_queue(name.as_str()).into())
 }
 
 /// The settings and counts, from a linearizable read.
-pub(crate) async fn current(
+pub(crate) async fn current_queue(
     local: &LocalQueues,
     name: &TubeName,
 ) -> Result<(QueueView, ManagedView)> {
@@ -60,5 +60,5 @@ pub(crate) async fn sources(local: &LocalQueues, name: &TubeName) -> Result<Vec<
 
 /// Milliseconds since 1970.
 pub(crate) fn wall_ms(local: &LocalQueues) -> Result<u64> {
-    Ok(local.node()?.core().wall_ms())
+    Ok(local.node()?.data_plane().wall_ms())
 }

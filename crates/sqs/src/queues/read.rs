@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use trellis_api::tokens::Access;
-use trellis_push::Notes;
+use trellis_push::Annotations;
 use trellis_types::TubeName;
 
 use super::{attributes, lookup, settings::Settings};
@@ -83,7 +83,7 @@ pub(crate) async fn url(cx: &Context<'_>, request: GetQueueUrl) -> Result<QueueU
         .endpoint
         .queue(request.account.as_deref(), &request.queue_name)?;
     cx.check_visible(&name)?;
-    lookup::current(cx.local, &name).await?;
+    lookup::current_queue(cx.local, &name).await?;
     Ok(QueueUrl::new(cx, &name))
 }
 
@@ -94,8 +94,8 @@ pub(crate) async fn attributes(
     let name = cx.queue_name(&request.queue_url, Access::Read)?;
     let mut wanted = request.attribute_names;
     request.others.append_to(&mut wanted)?;
-    let (view, managed) = lookup::current(cx.local, &name).await?;
-    let settings = Settings::new(&name, managed.policy, &managed.notes);
+    let (view, managed) = lookup::current_queue(cx.local, &name).await?;
+    let settings = Settings::new(&name, managed.policy, &managed.annotations);
     let mut attributes = attributes::render(&cx.endpoint, &settings);
     attributes.extend([
         ("ApproximateNumberOfMessages", view.ready.to_string()),
@@ -112,7 +112,9 @@ pub(crate) async fn attributes(
         ("QueueArn", cx.endpoint.arn(&name)),
     ]);
     let is_known = |name: &str| {
-        name == "All" || attributes.contains_key(name) || attributes::OPTIONAL.contains(&name)
+        name == "All"
+            || attributes.contains_key(name)
+            || attributes::OPTIONAL_ATTRIBUTES.contains(&name)
     };
     if let Some(name) = wanted.iter().find(|name| !is_known(name)) {
         return Err(attributes::unknown(name, settings.is_fifo()));
@@ -127,8 +129,8 @@ pub(crate) async fn attributes(
 
 pub(crate) async fn tags(cx: &Context<'_>, request: QueueUrl) -> Result<Tags> {
     let name = cx.queue_name(&request.queue_url, Access::Read)?;
-    let (_, managed) = lookup::current(cx.local, &name).await?;
+    let (_, managed) = lookup::current_queue(cx.local, &name).await?;
     Ok(Tags {
-        tags: Notes::read(&managed.notes).tags,
+        tags: Annotations::read(&managed.annotations).tags,
     })
 }

@@ -8,7 +8,7 @@ use trellis_types::TubeName;
 
 use super::{
     lookup,
-    settings::{Draft, Settings},
+    settings::{Settings, SettingsDraft},
 };
 use crate::{
     context::Context,
@@ -62,8 +62,8 @@ pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> Option<String>
         .dead_letter_queue
         .as_ref()
         .zip(settings.policy.max_retries)?;
-    let spelled = settings.sqs.dead_letter_arn.clone();
-    let arn = spelled.filter(|arn| endpoint.parse_arn(arn).is_ok_and(|named| named == *queue));
+    let stored_arn = settings.sqs.dead_letter_arn.clone();
+    let arn = stored_arn.filter(|arn| endpoint.parse_arn(arn).is_ok_and(|named| named == *queue));
     let arn = arn.unwrap_or_else(|| endpoint.arn(queue));
     Some(json!({"deadLetterTargetArn": arn, "maxReceiveCount": u64::from(retries) + 1}).to_string())
 }
@@ -107,16 +107,23 @@ pub(super) fn detach(settings: &mut Settings) {
 }
 
 /// An empty text removes the policy.
-pub(super) fn set_allow_policy(endpoint: &Endpoint, draft: &mut Draft, text: &str) -> Result<()> {
+pub(super) fn set_allow_policy(
+    endpoint: &Endpoint,
+    draft: &mut SettingsDraft,
+    text: &str,
+) -> Result<()> {
     const NAME: &str = "RedriveAllowPolicy";
     if text.is_empty() {
-        (draft.notes.allowed_sources, draft.settings.sqs.allow_policy) = (None, None);
+        (
+            draft.annotations.allowed_sources,
+            draft.settings.sqs.allow_policy,
+        ) = (None, None);
         return Ok(());
     }
     let parsed: AllowPolicy =
         serde_json::from_str(text).map_err(|error| invalid_value(NAME, error))?;
     let arns = parsed.source_queue_arns.as_deref().unwrap_or_default();
-    draft.notes.allowed_sources = match (parsed.redrive_permission, arns.len()) {
+    draft.annotations.allowed_sources = match (parsed.redrive_permission, arns.len()) {
         (AllowedSources::AllowAll, 0) => None,
         (AllowedSources::DenyAll, 0) | (AllowedSources::ByQueue, 1..=SOURCES_MAX) => {
             let names = arns
@@ -157,7 +164,7 @@ pub(super) fn check_target(
     else {
         return Ok(());
     };
-    let reason = match lookup::applied(cx.local, target)? {
+    let reason = match lookup::applied_settings(cx.local, target)? {
         None => "the dead-letter queue does not exist",
         Some(target) if target.is_fifo() != settings.is_fifo() => {
             "a queue and its dead-letter queue must both be FIFO or both standard"

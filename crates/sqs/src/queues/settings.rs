@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use trellis_api::sqs::{MESSAGE_BYTES_MAX, has_fifo_name};
-use trellis_push::{Notes, SqsNotes};
+use trellis_push::{Annotations, SqsAnnotations};
 use trellis_queue::managed::Policy;
 use trellis_types::{Seconds, TubeName};
 
@@ -18,15 +18,15 @@ const TAGS_MAX: usize = 50;
 pub(crate) struct Settings {
     pub(crate) name: TubeName,
     pub(crate) policy: Policy,
-    pub(crate) sqs: SqsNotes,
+    pub(crate) sqs: SqsAnnotations,
 }
 
 impl Settings {
-    pub(crate) fn new(name: &TubeName, policy: Policy, notes: &[u8]) -> Self {
+    pub(crate) fn new(name: &TubeName, policy: Policy, annotations: &[u8]) -> Self {
         Self {
             name: name.clone(),
             policy,
-            sqs: SqsNotes::read(notes),
+            sqs: SqsAnnotations::read(annotations),
         }
     }
 
@@ -48,16 +48,16 @@ impl Settings {
 
 /// Settings that are being changed, with the notes of other features.
 #[derive(Clone, Debug)]
-pub(crate) struct Draft {
+pub(crate) struct SettingsDraft {
     pub(crate) settings: Settings,
-    pub(crate) notes: Notes,
+    pub(crate) annotations: Annotations,
 }
 
-impl Draft {
-    pub(crate) fn new(name: &TubeName, policy: Policy, notes: &[u8]) -> Self {
+impl SettingsDraft {
+    pub(crate) fn new(name: &TubeName, policy: Policy, annotations: &[u8]) -> Self {
         Self {
-            settings: Settings::new(name, policy, notes),
-            notes: Notes::read(notes),
+            settings: Settings::new(name, policy, annotations),
+            annotations: Annotations::read(annotations),
         }
     }
 
@@ -68,9 +68,9 @@ impl Draft {
                     "a tag must have a key of 1 to 128 characters and a value of at most 256",
                 ));
             }
-            self.notes.tags.insert(key.clone(), value.clone());
+            self.annotations.tags.insert(key.clone(), value.clone());
         }
-        match self.notes.tags.len() {
+        match self.annotations.tags.len() {
             ..=TAGS_MAX => Ok(()),
             count => Err(invalid(format!(
                 "the queue would have {count} tags; the limit is {TAGS_MAX}"
@@ -79,7 +79,7 @@ impl Draft {
     }
 
     pub(crate) fn into_stored(mut self) -> (Policy, Bytes) {
-        self.notes.sqs = serde_json::to_value(self.settings.sqs).ok();
-        (self.settings.policy, self.notes.to_bytes().into())
+        self.annotations.sqs = serde_json::to_value(self.settings.sqs).ok();
+        (self.settings.policy, self.annotations.to_bytes().into())
     }
 }

@@ -3,10 +3,10 @@ use std::io;
 use bytes::Bytes;
 use trellis_consensus::Position;
 use trellis_queue::{Machine, Row};
-use trellis_rpc::{pb, queue::append_row};
+use trellis_rpc::{codec::append_row, pb};
 use trellis_types::{JobId, NodeId};
 
-use super::{BackupWriter, LAYOUT};
+use super::{BackupWriter, LAYOUT_VERSION};
 
 /// Hands `out` a backup of jobs that no cluster has had yet, piece by piece: `machine` is what they are,
 /// and `body` is asked for the body of each. `written` is the wall clock that belongs to the machine's time,
@@ -15,11 +15,11 @@ use super::{BackupWriter, LAYOUT};
 /// # Errors
 ///
 /// What `body` or `out` said.
-pub fn compose(
+pub fn compose_backup(
     machine: &Machine,
     version: &str,
-    written: u64,
-    body: &mut dyn FnMut(JobId) -> io::Result<Bytes>,
+    written_at_ms: u64,
+    read_body: &mut dyn FnMut(JobId) -> io::Result<Bytes>,
     out: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
 ) -> io::Result<()> {
     let server = machine.server();
@@ -29,27 +29,27 @@ pub fn compose(
         leader: NodeId(0),
         index: 1,
     };
-    let head = pb::BackupHead {
-        layout: LAYOUT,
-        level: server.feature_level,
+    let header = pb::BackupHeader {
+        layout_version: LAYOUT_VERSION,
+        feature_level: server.feature_level,
         version: version.to_owned(),
         cluster: Bytes::from_static(&[0; 16]),
         node: 0,
         node_name: "import".to_owned(),
         position: Some(position.into()),
         digest: machine.digest(),
-        at: machine.now().0,
-        written,
+        cluster_time_ms: machine.now().0,
+        written_at_ms,
         jobs: server.ready + server.reserved + server.delayed + server.buried,
         body_bytes: server.job_bytes,
     };
-    let mut backup = BackupWriter::begin(head, out)?;
+    let mut backup = BackupWriter::new(header, out)?;
     for row in machine.rows() {
-        let mut text = Vec::new();
-        append_row(&row, &mut text);
+        let mut encoded = Vec::new();
+        append_row(&row, &mut encoded);
         match row {
-            Row::Job(job) => backup.add(text.into(), Some(&job), body(job.id)?)?,
-            _ => backup.add(text.into(), None, Bytes::new())?,
+            Row::Job(job) => backup.add(encoded.into(), Some(&job), read_body(job.id)?)?,
+            _ => backup.add(encoded.into(), None, Bytes::new())?,
         }
     }
     backup.finish()

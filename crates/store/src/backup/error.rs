@@ -3,37 +3,37 @@ use std::io;
 /// Why a backup can't be used. Each is the end of a sentence that begins with its name.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum BadBackup {
+pub enum BackupError {
     /// Something else.
     #[error("is not a Trellis backup")]
-    NotOurs,
+    NotABackup,
     /// Another version's.
     #[error(
         "was written by Trellis {version}, which is too new for this binary: use that version or a newer one"
     )]
-    Newer {
+    TooNew {
         /// The version that wrote it.
         version: String,
     },
     /// Not what was written.
-    #[error("is damaged: {place}: {what}")]
+    #[error("is damaged: {location}: {detail}")]
     Damaged {
         /// Where.
-        place: String,
+        location: String,
         /// How that shows.
-        what: String,
+        detail: String,
     },
     /// The rest is missing.
-    #[error("is incomplete: it ends at byte {at}, in {place}")]
-    Cut {
+    #[error("is incomplete: it ends at byte {length}, in {location}")]
+    Truncated {
         /// Its length.
-        at: u64,
+        length: u64,
         /// Where that is.
-        place: String,
+        location: String,
     },
     /// The node that wrote it had to stop.
     #[error("is incomplete: the node stopped writing it, because {0}")]
-    Broken(String),
+    Aborted(String),
     /// It can't be read.
     #[error("cannot be read: {0}")]
     Read(io::Error),
@@ -42,11 +42,11 @@ pub enum BadBackup {
     Write(io::Error),
 }
 
-impl BadBackup {
-    pub(super) fn damaged(place: impl Into<String>, what: impl std::fmt::Display) -> Self {
+impl BackupError {
+    pub(super) fn damaged(location: impl Into<String>, detail: impl std::fmt::Display) -> Self {
         Self::Damaged {
-            place: place.into(),
-            what: what.to_string(),
+            location: location.into(),
+            detail: detail.to_string(),
         }
     }
 }

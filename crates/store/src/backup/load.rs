@@ -1,9 +1,9 @@
 use std::io::{self, Read};
 
 use trellis_queue::{Machine, Row};
-use trellis_rpc::{pb, queue::decode_row};
+use trellis_rpc::{codec::decode_row, pb};
 
-use super::{BackupReader, BadBackup};
+use super::{BackupError, BackupReader};
 
 /// Reads the rest of a backup and builds the machine that it is of: every checksum, body and count is
 /// looked at, and the whole by its digest. Takes the memory that a node needs for the same jobs.
@@ -13,50 +13,50 @@ use super::{BackupReader, BadBackup};
 /// # Errors
 ///
 /// [`BadBackup`]; what `take` said is a [`BadBackup::Write`].
-pub fn load<R: Read>(
+pub fn load_backup<R: Read>(
     reader: &mut BackupReader<R>,
-    mut take: impl FnMut(&Row, pb::BackupRecord) -> io::Result<()>,
-    mut after: impl FnMut(&BackupReader<R>),
-) -> Result<Machine, BadBackup> {
+    mut on_row: impl FnMut(&Row, pb::BackupRecord) -> io::Result<()>,
+    mut on_block: impl FnMut(&BackupReader<R>),
+) -> Result<Machine, BackupError> {
     // The machine takes rows, not errors: the first error ends them and is looked at after.
-    let mut failed = None;
+    let mut first_error = None;
     let mut records = Vec::new().into_iter();
-    let mut next = || -> Result<Option<Row>, BadBackup> {
+    let mut next_row = || -> Result<Option<Row>, BackupError> {
         loop {
             if let Some(record) = records.next() {
-                let row = look(&record)?;
-                take(&row, record).map_err(BadBackup::Write)?;
+                let row = decode_and_verify(&record)?;
+                on_row(&row, record).map_err(BackupError::Write)?;
                 return Ok(Some(row));
             }
             if !reader.next_block()? {
                 return Ok(None);
             }
-            after(reader);
+            on_block(reader);
             records = reader.records()?.into_iter();
         }
     };
     let machine = Machine::load(std::iter::from_fn(|| {
-        next().unwrap_or_else(|error| {
-            failed = Some(error);
+        next_row().unwrap_or_else(|error| {
+            first_error = Some(error);
             None
         })
     }));
-    if let Some(error) = failed {
+    if let Some(error) = first_error {
         return Err(error);
     }
-    let machine = machine.map_err(|bad| BadBackup::damaged("the state", bad.0))?;
-    let (found, said) = (machine.digest(), reader.head().digest);
-    if found != said {
-        let what = format!("the digest is {found:016x}, expected {said:016x}");
-        return Err(BadBackup::damaged("the state", what));
+    let machine = machine.map_err(|load_error| BackupError::damaged("the state", load_error.0))?;
+    let (actual, expected) = (machine.digest(), reader.header().digest);
+    if actual != expected {
+        let detail = format!("the digest is {actual:016x}, expected {expected:016x}");
+        return Err(BackupError::damaged("the state", detail));
     }
     let server = machine.server();
-    let found = [server.ready, server.reserved, server.delayed, server.buried];
-    let said = reader
-        .end()
+    let actual = [server.ready, server.reserved, server.delayed, server.buried];
+    let expected = reader
+        .trailer()
         .map(|end| [end.ready, end.reserved, end.delayed, end.buried]);
-    if said != Some(found) {
-        return Err(BadBackup::damaged(
+    if expected != Some(actual) {
+        return Err(BackupError::damaged(
             "the trailer",
             "the job counts do not match",
         ));
@@ -65,18 +65,18 @@ pub fn load<R: Read>(
 }
 
 /// What a record is; a job's body is the one that its row names.
-fn look(record: &pb::BackupRecord) -> Result<Row, BadBackup> {
-    let row = decode_row(&record.row).map_err(|error| BadBackup::damaged("a row", error))?;
+fn decode_and_verify(record: &pb::BackupRecord) -> Result<Row, BackupError> {
+    let row = decode_row(&record.row).map_err(|error| BackupError::damaged("a row", error))?;
     let body = &record.body;
-    let is_right = match &row {
+    let is_valid = match &row {
         Row::Job(job) => {
             job.body_bytes as usize == body.len() && job.body_crc == crc32c::crc32c(body)
         }
         _ => body.is_empty(),
     };
-    match is_right {
+    match is_valid {
         true => Ok(row),
-        false => Err(BadBackup::damaged(
+        false => Err(BackupError::damaged(
             format!("{:?}", row.key()),
             "the body does not match its checksum or length",
         )),

@@ -2,38 +2,41 @@ use std::io::{self, Read, Seek, SeekFrom};
 
 use bytes::Bytes;
 use prost::Message;
-use trellis_consensus::TooNew;
-use trellis_rpc::pb::{self, backup_mark::Mark};
+use trellis_consensus::UnsupportedLevelError;
+use trellis_rpc::pb::{self, backup_marker::Marker};
 
-use super::{BLOCK_BYTES_MAX, BadBackup, LAYOUT, MARK_BYTES_MAX, SKIPPABLE, WORD};
+use super::{
+    BLOCK_BYTES_MAX, BackupError, LAYOUT_VERSION, MARKER_BYTES_MAX, MARKER_PREFIX,
+    SKIPPABLE_FRAME_MAGIC,
+};
 
 /// Reads a backup block by block. Each is checked before it is handed out, and kept as it came for
 /// whoever copies it.
 pub struct BackupReader<R> {
     input: R,
     /// Bytes read so far.
-    at: u64,
+    offset: u64,
     /// What was read last, as it came: the head, a block with its mark, or the end.
     raw: Vec<u8>,
     /// Where in it the block begins.
-    begin: usize,
-    head: pb::BackupHead,
+    block_start: usize,
+    header: pb::BackupHeader,
     /// What its mark says; of no block at first.
     block: pb::BackupBlock,
-    end: Option<pb::BackupEnd>,
+    trailer: Option<pb::BackupTrailer>,
 }
 
 impl<R: Read> BackupReader<R> {
     /// One that has read nothing yet.
-    fn before(input: R) -> Self {
+    fn new(input: R) -> Self {
         Self {
             input,
-            at: 0,
+            offset: 0,
             raw: Vec::new(),
-            begin: 0,
-            head: pb::BackupHead::default(),
+            block_start: 0,
+            header: pb::BackupHeader::default(),
             block: pb::BackupBlock::default(),
-            end: None,
+            trailer: None,
         }
     }
 
@@ -42,34 +45,38 @@ impl<R: Read> BackupReader<R> {
     /// # Errors
     ///
     /// [`BadBackup`].
-    pub fn open(input: R) -> Result<Self, BadBackup> {
-        let mut reader = Self::before(input);
-        match reader.next_mark() {
-            Ok(Mark::Head(head)) => reader.head = head,
-            Ok(Mark::Broken(why)) => return Err(BadBackup::Broken(why)),
-            Ok(_) => return Err(BadBackup::NotOurs),
+    pub fn open(input: R) -> Result<Self, BackupError> {
+        let mut reader = Self::new(input);
+        match reader.read_marker() {
+            Ok(Marker::Header(header)) => reader.header = header,
+            Ok(Marker::Aborted(reason)) => return Err(BackupError::Aborted(reason)),
+            Ok(_) => return Err(BackupError::NotABackup),
             // What does not begin like one is something else.
-            Err(_) if !SKIPPABLE.starts_with(&reader.raw[..reader.raw.len().min(4)]) => {
-                return Err(BadBackup::NotOurs);
+            Err(_)
+                if !SKIPPABLE_FRAME_MAGIC.starts_with(&reader.raw[..reader.raw.len().min(4)]) =>
+            {
+                return Err(BackupError::NotABackup);
             }
             Err(error) => return Err(error),
         }
-        let head = &reader.head;
-        if head.layout > LAYOUT || TooNew::check(head.level).is_err() {
-            let version = head.version.clone();
-            return Err(BadBackup::Newer { version });
+        let header = &reader.header;
+        if header.layout_version > LAYOUT_VERSION
+            || UnsupportedLevelError::check(header.feature_level).is_err()
+        {
+            let version = header.version.clone();
+            return Err(BackupError::TooNew { version });
         }
         Ok(reader)
     }
 
     /// What it is a backup of.
-    pub fn head(&self) -> &pb::BackupHead {
-        &self.head
+    pub fn header(&self) -> &pb::BackupHeader {
+        &self.header
     }
 
     /// What it holds; `None` before all blocks are read.
-    pub fn end(&self) -> Option<&pb::BackupEnd> {
-        self.end.as_ref()
+    pub fn trailer(&self) -> Option<&pb::BackupTrailer> {
+        self.trailer.as_ref()
     }
 
     /// How many jobs were read, up to the end of the present block.
@@ -78,8 +85,8 @@ impl<R: Read> BackupReader<R> {
     }
 
     /// How many bytes were read.
-    pub fn bytes(&self) -> u64 {
-        self.at
+    pub fn bytes_read(&self) -> u64 {
+        self.offset
     }
 
     /// What was read last, as it came: all of these one behind the other are the backup.
@@ -92,43 +99,45 @@ impl<R: Read> BackupReader<R> {
     /// # Errors
     ///
     /// [`BadBackup`].
-    pub fn next_block(&mut self) -> Result<bool, BadBackup> {
-        if self.end.is_some() {
+    pub fn next_block(&mut self) -> Result<bool, BackupError> {
+        if self.trailer.is_some() {
             return Ok(false);
         }
-        match self.next_mark()? {
-            Mark::Block(block) => {
-                let follows = block.number == self.block.number + 1;
-                if !follows || block.bytes > BLOCK_BYTES_MAX || block.plain_bytes > BLOCK_BYTES_MAX
+        match self.read_marker()? {
+            Marker::Block(block) => {
+                let is_next = block.number == self.block.number + 1;
+                if !is_next
+                    || block.compressed_bytes > BLOCK_BYTES_MAX
+                    || block.uncompressed_bytes > BLOCK_BYTES_MAX
                 {
-                    let what = format!("the marker belongs to block {}", block.number);
-                    return Err(BadBackup::damaged(self.place(), what));
+                    let detail = format!("the marker belongs to block {}", block.number);
+                    return Err(BackupError::damaged(self.location(), detail));
                 }
-                self.begin = self.raw.len();
-                self.read(u64::from(block.bytes))?;
-                if crc32c::crc32c(&self.raw[self.begin..]) != block.crc {
-                    return Err(BadBackup::damaged(self.place(), "checksum mismatch"));
+                self.block_start = self.raw.len();
+                self.read(u64::from(block.compressed_bytes))?;
+                if crc32c::crc32c(&self.raw[self.block_start..]) != block.crc {
+                    return Err(BackupError::damaged(self.location(), "checksum mismatch"));
                 }
                 self.block = block;
                 Ok(true)
             }
-            Mark::End(end) => {
-                if end.blocks != self.block.number {
-                    let what = format!(
+            Marker::Trailer(trailer) => {
+                if trailer.blocks != self.block.number {
+                    let detail = format!(
                         "expected {} blocks, found {}",
-                        end.blocks, self.block.number
+                        trailer.blocks, self.block.number
                     );
-                    return Err(BadBackup::damaged("the trailer", what));
+                    return Err(BackupError::damaged("the trailer", detail));
                 }
-                let mut more = [0];
-                if read_some(&mut self.input, &mut more).map_err(BadBackup::Read)? > 0 {
-                    return Err(BadBackup::damaged("after the trailer", "unexpected data"));
+                let mut extra = [0];
+                if read_some(&mut self.input, &mut extra).map_err(BackupError::Read)? > 0 {
+                    return Err(BackupError::damaged("after the trailer", "unexpected data"));
                 }
-                self.end = Some(end);
+                self.trailer = Some(trailer);
                 Ok(false)
             }
-            Mark::Broken(why) => Err(BadBackup::Broken(why)),
-            Mark::Head(_) => Err(BadBackup::damaged(self.place(), "duplicate header")),
+            Marker::Aborted(reason) => Err(BackupError::Aborted(reason)),
+            Marker::Header(_) => Err(BackupError::damaged(self.location(), "duplicate header")),
         }
     }
 
@@ -137,66 +146,73 @@ impl<R: Read> BackupReader<R> {
     /// # Errors
     ///
     /// [`BadBackup::Damaged`].
-    pub fn records(&self) -> Result<Vec<pb::BackupRecord>, BadBackup> {
+    pub fn records(&self) -> Result<Vec<pb::BackupRecord>, BackupError> {
         let damaged = |error: &dyn std::fmt::Display| {
-            BadBackup::damaged(format!("block {}", self.block.number), error)
+            BackupError::damaged(format!("block {}", self.block.number), error)
         };
-        let plain =
-            zstd::bulk::decompress(&self.raw[self.begin..], self.block.plain_bytes as usize)
-                .map_err(|error| damaged(&error))?;
-        let records = pb::BackupRecords::decode(Bytes::from(plain));
+        let decompressed = zstd::bulk::decompress(
+            &self.raw[self.block_start..],
+            self.block.uncompressed_bytes as usize,
+        )
+        .map_err(|error| damaged(&error))?;
+        let records = pb::BackupRecords::decode(Bytes::from(decompressed));
         Ok(records.map_err(|error| damaged(&error))?.records)
     }
 
     /// Where the reader is, for people.
-    fn place(&self) -> String {
-        if self.head.layout == 0 {
+    fn location(&self) -> String {
+        if self.header.layout_version == 0 {
             return "the header".to_owned();
         }
-        let begin = self.at - self.raw.len() as u64;
-        format!("block {} at byte {begin}", self.block.number + 1)
+        let start = self.offset - self.raw.len() as u64;
+        format!("block {} at byte {start}", self.block.number + 1)
     }
 
-    fn next_mark(&mut self) -> Result<Mark, BadBackup> {
+    fn read_marker(&mut self) -> Result<Marker, BackupError> {
         self.raw.clear();
-        self.begin = 0;
+        self.block_start = 0;
         self.read(8)?;
         let (magic, bytes) = self.raw.split_at(4);
         let bytes = bytes.try_into().map_or(0, u32::from_le_bytes);
-        if magic != SKIPPABLE || bytes > MARK_BYTES_MAX {
-            return Err(BadBackup::damaged(self.place(), "the marker is missing"));
+        if magic != SKIPPABLE_FRAME_MAGIC || bytes > MARKER_BYTES_MAX {
+            return Err(BackupError::damaged(
+                self.location(),
+                "the marker is missing",
+            ));
         }
         self.read(u64::from(bytes))?;
-        let content = self.raw[8..].strip_prefix(WORD);
+        let content = self.raw[8..].strip_prefix(MARKER_PREFIX);
         let Some((crc, message)) = content.and_then(|content| content.split_first_chunk::<4>())
         else {
-            return Err(BadBackup::damaged(
-                self.place(),
+            return Err(BackupError::damaged(
+                self.location(),
                 "the marker is not a Trellis marker",
             ));
         };
         if crc32c::crc32c(message) != u32::from_le_bytes(*crc) {
-            return Err(BadBackup::damaged(
-                self.place(),
+            return Err(BackupError::damaged(
+                self.location(),
                 "checksum mismatch in the marker",
             ));
         }
-        match pb::BackupMark::decode(message) {
-            Ok(pb::BackupMark { mark: Some(mark) }) => Ok(mark),
-            Ok(_) => Err(BadBackup::damaged(self.place(), "the marker is empty")),
-            Err(error) => Err(BadBackup::damaged(self.place(), error)),
+        match pb::BackupMarker::decode(message) {
+            Ok(pb::BackupMarker {
+                marker: Some(marker),
+            }) => Ok(marker),
+            Ok(_) => Err(BackupError::damaged(self.location(), "the marker is empty")),
+            Err(error) => Err(BackupError::damaged(self.location(), error)),
         }
     }
 
     /// Adds so many bytes to `raw`. Room is taken for what has come, not for what was announced.
-    fn read(&mut self, bytes: u64) -> Result<(), BadBackup> {
+    fn read(&mut self, bytes: u64) -> Result<(), BackupError> {
         let read = (&mut self.input).take(bytes).read_to_end(&mut self.raw);
-        let read = read.map_err(BadBackup::Read)? as u64;
-        self.at += read;
+        let read = read.map_err(BackupError::Read)? as u64;
+        self.offset += read;
         if read < bytes {
-            return Err(BadBackup::Cut {
-                at: self.at,
-                place: self.place(),
+            return Err(BackupError::Truncated {
+                length: self.offset,
+                location: self.location(),
             });
         }
         Ok(())
@@ -209,12 +225,12 @@ impl<R: Read + Seek> BackupReader<R> {
     /// # Errors
     ///
     /// [`BadBackup::Read`].
-    pub fn go_to(&mut self, number: u64, at: u64) -> Result<(), BadBackup> {
+    pub fn seek_to_block(&mut self, number: u64, offset: u64) -> Result<(), BackupError> {
         self.input
-            .seek(SeekFrom::Start(at))
-            .map_err(BadBackup::Read)?;
-        self.at = at;
-        self.end = None;
+            .seek(SeekFrom::Start(offset))
+            .map_err(BackupError::Read)?;
+        self.offset = offset;
+        self.trailer = None;
         self.block = pb::BackupBlock {
             number: number.saturating_sub(1),
             ..pb::BackupBlock::default()
@@ -224,12 +240,12 @@ impl<R: Read + Seek> BackupReader<R> {
 }
 
 /// The end of a backup, if it is the end of `tail`: for a look without reading all of it.
-pub fn end_of_backup(tail: &[u8]) -> Option<pb::BackupEnd> {
-    let begins = (0..tail.len()).filter(|begin| tail[*begin..].starts_with(&SKIPPABLE));
-    begins.rev().find_map(|begin| {
-        let mut reader = BackupReader::before(&tail[begin..]);
-        match reader.next_mark() {
-            Ok(Mark::End(end)) if reader.input.is_empty() => Some(end),
+pub fn find_trailer(tail: &[u8]) -> Option<pb::BackupTrailer> {
+    let starts = (0..tail.len()).filter(|start| tail[*start..].starts_with(&SKIPPABLE_FRAME_MAGIC));
+    starts.rev().find_map(|start| {
+        let mut reader = BackupReader::new(&tail[start..]);
+        match reader.read_marker() {
+            Ok(Marker::Trailer(trailer)) if reader.input.is_empty() => Some(trailer),
             _ => None,
         }
     })

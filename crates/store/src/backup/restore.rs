@@ -6,19 +6,19 @@ use std::path::Path;
 use prost::Message as _;
 use trellis_consensus::{Member, Membership, Position};
 use trellis_queue::{FEATURE_LEVEL, Key, Machine, MetaRow, Row};
-use trellis_rpc::{ClusterId, pb, queue::append_row};
-use trellis_types::{NodeId, Run, Timestamp};
+use trellis_rpc::{ClusterId, codec::append_row, pb};
+use trellis_types::{Epoch, NodeId, Timestamp};
 
-use super::{BackupReader, BadBackup, load};
-use crate::folder::{self, RESTORING};
+use super::{BackupError, BackupReader, load::load_backup};
+use crate::data_dir::{self, RESTORE_MARKER};
 use crate::free_space::free_space;
 use crate::id_gap::id_gap;
-use crate::log::{LogEngine, Segments, behind};
-use crate::state::{Generation, Pointer, Window};
-use crate::{OpenError, Quarantine, StoreOptions, StoredIdentity, codec, private};
+use crate::log::{LogEngine, SegmentLog, empty_log_ops};
+use crate::state::{CurrentFile, Generation, WriteWindow};
+use crate::{OpenError, Quarantine, StoreOptions, StoredIdentity, codec, permissions};
 
 /// What is made in a data folder here, and removed if it does not come to its end.
-const MADE: [&str; 3] = ["log", "state", "snapshots"];
+const CREATED_DIRS: [&str; 3] = ["log", "state", "snapshots"];
 
 /// The node that a restored cluster begins with.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub struct NewNode {
 
 /// What a backup has become.
 #[derive(Clone, Copy, Debug)]
-pub struct Restored {
+pub struct RestoreSummary {
     /// The new cluster.
     pub cluster: ClusterId,
     /// Its only node.
@@ -45,18 +45,18 @@ pub struct Restored {
 pub enum RestoreError {
     /// The folder.
     #[error(transparent)]
-    Folder(#[from] OpenError),
+    DataDir(#[from] OpenError),
     /// The backup.
     #[error(transparent)]
-    Backup(#[from] BadBackup),
+    Backup(#[from] BackupError),
 }
 
 /// Whether the data folder `dir` holds a node, whole or damaged.
-pub fn holds_node(dir: &Path) -> bool {
-    let has = |name: &&str| dir.join(name).exists();
+pub fn contains_node(dir: &Path) -> bool {
+    let exists = |name: &&str| dir.join(name).exists();
     dir.join("FORMAT").exists()
-        || Quarantine::is_set(dir)
-        || (!dir.join(RESTORING).exists() && MADE.iter().any(has))
+        || Quarantine::exists(dir)
+        || (!dir.join(RESTORE_MARKER).exists() && CREATED_DIRS.iter().any(exists))
 }
 
 /// Makes the backup the first node of a new cluster, in the empty data folder `dir`. Nobody may have that
@@ -73,50 +73,50 @@ pub fn restore<R: Read>(
     reader: &mut BackupReader<R>,
     node: &NewNode,
     options: StoreOptions,
-    after: impl FnMut(&BackupReader<R>),
-) -> Result<Restored, RestoreError> {
-    let _lock = folder::lock_made(dir)?;
-    if holds_node(dir) {
-        return Err(OpenError::HoldsNode {
+    on_block: impl FnMut(&BackupReader<R>),
+) -> Result<RestoreSummary, RestoreError> {
+    let _lock = data_dir::create_and_lock(dir)?;
+    if contains_node(dir) {
+        return Err(OpenError::ContainsNode {
             dir: dir.to_owned(),
         }
         .into());
     }
-    private::make_private(dir);
+    permissions::make_private(dir);
     let options = match free_space(dir) {
-        Ok(space) => options.on_volume(space.total),
+        Ok(space) => options.scaled_to_volume(space.total),
         Err(_) => options,
     };
-    let begun = clear(dir)
-        .and_then(|()| fs::write(dir.join(RESTORING), ""))
-        .and_then(|()| folder::sync_dir(dir));
-    let restored = begun
-        .map_err(BadBackup::Write)
-        .and_then(|()| unpack(dir, reader, node, &options, after));
-    let ended = match &restored {
+    let prepared = remove_restored_files(dir)
+        .and_then(|()| fs::write(dir.join(RESTORE_MARKER), ""))
+        .and_then(|()| data_dir::sync_dir(dir));
+    let result = prepared
+        .map_err(BackupError::Write)
+        .and_then(|()| unpack(dir, reader, node, &options, on_block));
+    let cleaned_up = match &result {
         Ok(_) => Ok(()),
-        Err(_) => clear(dir),
+        Err(_) => remove_restored_files(dir),
     };
-    if let Err(error) = ended.and_then(|()| fs::remove_file(dir.join(RESTORING))) {
+    if let Err(error) = cleaned_up.and_then(|()| fs::remove_file(dir.join(RESTORE_MARKER))) {
         // The next start, or the next restore, removes it.
         tracing::warn!(%error, "cannot remove the temporary files of the restore");
     }
-    Ok(restored?)
+    Ok(result?)
 }
 
 /// Removes what was unpacked before. What makes it count goes first.
-fn clear(dir: &Path) -> io::Result<()> {
+fn remove_restored_files(dir: &Path) -> io::Result<()> {
     for name in ["FORMAT", "FORMAT.new"] {
         match fs::remove_file(dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
-    folder::sync_dir(dir)?;
-    for name in MADE {
-        folder::remove_folder(&dir.join(name))?;
+    data_dir::sync_dir(dir)?;
+    for name in CREATED_DIRS {
+        data_dir::remove_dir_if_exists(&dir.join(name))?;
     }
-    folder::sync_dir(dir)
+    data_dir::sync_dir(dir)
 }
 
 fn unpack<R: Read>(
@@ -124,12 +124,12 @@ fn unpack<R: Read>(
     reader: &mut BackupReader<R>,
     node: &NewNode,
     options: &StoreOptions,
-    after: impl FnMut(&BackupReader<R>),
-) -> Result<Restored, BadBackup> {
-    let head = reader.head().clone();
-    let position = head.position.map(Position::from);
+    on_block: impl FnMut(&BackupReader<R>),
+) -> Result<RestoreSummary, BackupError> {
+    let header = reader.header().clone();
+    let position = header.position.map(Position::from);
     let position = position
-        .ok_or_else(|| BadBackup::damaged("the header", "the state has no log position"))?;
+        .ok_or_else(|| BackupError::damaged("the header", "the state has no log position"))?;
     // 0 is nobody.
     let id = NodeId(rand::random_range(1..=u64::MAX));
     let cluster = ClusterId(rand::random_range(1..=u128::MAX));
@@ -145,84 +145,84 @@ fn unpack<R: Read>(
     };
 
     let mut state =
-        NewState::begin(dir, position, membership, options).map_err(BadBackup::Write)?;
-    let mut machine = load(reader, |row, record| state.take(row, record), after)?;
+        StateImport::create(dir, position, membership, options).map_err(BackupError::Write)?;
+    let mut machine = load_backup(reader, |row, record| state.add_row(row, record), on_block)?;
     let identity = StoredIdentity {
         node: id,
         name: node.name.clone(),
         cluster: Some(cluster),
-        run: Run(0),
-        formed: true,
+        epoch: Epoch(0),
+        bootstrapped: true,
         former_address: None,
-        takes_in: true,
-        succeeds: cluster_of(&head),
+        admits_initial_members: true,
+        replaced_cluster: source_cluster(&header),
     };
-    let mut end = || {
-        state.finish(&mut machine, Timestamp(head.written))?;
-        let log = Segments::open(&dir.join("log"), &options.log)?;
-        let mut steps = vec![identity.to_step()];
-        steps.extend(behind(position, id));
-        log.write(&steps)?;
-        folder::sync_dir(dir)?;
-        folder::complete(dir, FEATURE_LEVEL)
+    let mut finish = || {
+        state.finish(&mut machine, Timestamp(header.written_at_ms))?;
+        let log = SegmentLog::open(&dir.join("log"), &options.log)?;
+        let mut ops = vec![identity.to_log_op()];
+        ops.extend(empty_log_ops(position, id));
+        log.write(&ops)?;
+        data_dir::sync_dir(dir)?;
+        data_dir::mark_complete(dir, FEATURE_LEVEL)
     };
-    end().map_err(BadBackup::Write)?;
+    finish().map_err(BackupError::Write)?;
     let server = machine.server();
-    Ok(Restored {
+    Ok(RestoreSummary {
         cluster,
         node: id,
         jobs: server.ready + server.reserved + server.delayed + server.buried,
     })
 }
 
-fn cluster_of(head: &pb::BackupHead) -> Option<ClusterId> {
-    let bytes = head.cluster[..].try_into().ok()?;
+fn source_cluster(header: &pb::BackupHeader) -> Option<ClusterId> {
+    let bytes = header.cluster[..].try_into().ok()?;
     Some(ClusterId(u128::from_be_bytes(bytes))).filter(|cluster| *cluster != ClusterId::NONE)
 }
 
 /// A state that is written row by row.
-struct NewState {
+struct StateImport {
     generation: Generation,
-    window: Window,
+    window: WriteWindow,
     window_bytes: usize,
-    counters: MetaRow,
+    meta_row: MetaRow,
 }
 
-impl NewState {
-    fn begin(
+impl StateImport {
+    fn create(
         dir: &Path,
         applied: Position,
         membership: Membership,
         options: &StoreOptions,
     ) -> io::Result<Self> {
-        let folder = dir.join("state");
-        fs::create_dir_all(&folder)?;
-        let pointer = Pointer {
+        let state_dir = dir.join("state");
+        fs::create_dir_all(&state_dir)?;
+        let current = CurrentFile {
             generation: 1,
-            installed: Some(applied.index),
+            installed_index: Some(applied.index),
         };
-        pointer.write(&folder)?;
-        let path = pointer.path(&folder);
-        let generation = Generation::open(&path, pointer.generation, &options.state)?;
-        folder::sync_dir(&folder)?;
+        current.write(&state_dir)?;
+        let path = current.generation_path(&state_dir);
+        let generation = Generation::open(&path, current.generation, &options.state)?;
+        data_dir::sync_dir(&state_dir)?;
         Ok(Self {
             generation,
-            window: Window::empty(applied, membership),
+            window: WriteWindow::empty(applied, membership),
             window_bytes: options.state.window_bytes,
-            counters: MetaRow::default(),
+            meta_row: MetaRow::default(),
         })
     }
 
-    fn take(&mut self, row: &Row, record: pb::BackupRecord) -> io::Result<()> {
+    fn add_row(&mut self, row: &Row, record: pb::BackupRecord) -> io::Result<()> {
         let window = &mut self.window;
-        let begin = window.text.len();
-        window.text.extend_from_slice(&record.row);
+        let start = window.encoded_rows.len();
+        window.encoded_rows.extend_from_slice(&record.row);
         window
             .rows
-            .push((row.key(), Some(begin..window.text.len())));
+            .push((row.key(), Some(start..window.encoded_rows.len())));
         window.bytes += record.encoded_len();
         match row {
-            Row::Meta(counters) => self.counters = counters.clone(),
+            Row::Meta(meta_row) => self.meta_row = meta_row.clone(),
             Row::Job(job) if !record.body.is_empty() => {
                 window.bodies.push((job.id, record.body));
             }
@@ -231,50 +231,53 @@ impl NewState {
         if window.bytes < self.window_bytes {
             return Ok(());
         }
-        self.write()
+        self.write_window()
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    fn write_window(&mut self) -> io::Result<()> {
         self.generation.write(&self.window)?;
         let (applied, membership) = (self.window.applied, self.window.membership.clone());
-        self.window = Window::empty(applied, membership);
+        self.window = WriteWindow::empty(applied, membership);
         Ok(())
     }
 
     /// All rows are there; `machine` is what they are. Durable when it returns.
-    fn finish(&mut self, machine: &mut Machine, taken: Timestamp) -> io::Result<()> {
-        self.write()?;
+    fn finish(&mut self, machine: &mut Machine, backup_time: Timestamp) -> io::Result<()> {
+        self.write_window()?;
         for key in machine.discard_history() {
-            let text = &mut self.window.text;
-            let begin = text.len();
-            let row = machine.row(key).map(|row| append_row(&row, text));
+            let buffer = &mut self.window.encoded_rows;
+            let start = buffer.len();
+            let row = machine.row(key).map(|row| append_row(&row, buffer));
             self.window
                 .rows
-                .push((key, row.map(|()| begin..text.len())));
+                .push((key, row.map(|()| start..buffer.len())));
         }
-        let before = self.counters.clone();
-        let mut after = before.clone();
+        let old_meta = self.meta_row.clone();
+        let mut new_meta = old_meta.clone();
         // At an older level the first entry would count every delivery in the backup as timed out.
-        after.raise_level(FEATURE_LEVEL);
-        after.skip_ids(id_gap(machine));
+        new_meta.raise_level(FEATURE_LEVEL);
+        new_meta.skip_ids(id_gap(machine));
         // Retention ran until the backup was taken. The clamp covers a clock that differs from cluster time.
-        let due = machine.next_due().map(|due| due.before_ms(1));
-        after.pause_retention(due.map_or(taken, |due| due.min(taken)));
+        let next_timer = machine.next_due().map(|next_timer| next_timer.before_ms(1));
+        new_meta.pause_retention(
+            next_timer.map_or(backup_time, |next_timer| next_timer.min(backup_time)),
+        );
         // The digest is the sum of what each row adds to it.
-        let alone = |counters: MetaRow| {
-            let machine = Machine::load([Row::Meta(counters)]).map_err(|bad| codec::invalid(bad.0));
+        let digest_of = |meta_row: MetaRow| {
+            let machine =
+                Machine::load([Row::Meta(meta_row)]).map_err(|error| codec::invalid_data(error.0));
             machine.map(|machine| machine.digest())
         };
-        let others = machine.digest().wrapping_sub(alone(before)?);
-        self.window.digest = others.wrapping_add(alone(after.clone())?);
+        let other_rows = machine.digest().wrapping_sub(digest_of(old_meta)?);
+        self.window.digest = other_rows.wrapping_add(digest_of(new_meta.clone())?);
 
         let window = &mut self.window;
-        let begin = window.text.len();
-        append_row(&Row::Meta(after), &mut window.text);
+        let start = window.encoded_rows.len();
+        append_row(&Row::Meta(new_meta), &mut window.encoded_rows);
         window
             .rows
-            .push((Key::Meta, Some(begin..window.text.len())));
-        self.write()?;
+            .push((Key::Meta, Some(start..window.encoded_rows.len())));
+        self.write_window()?;
         self.generation.flush()
     }
 }

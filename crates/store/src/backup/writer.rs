@@ -4,24 +4,24 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::message;
 use trellis_queue::{JobRow, JobState};
-use trellis_rpc::pb::{self, backup_mark::Mark};
+use trellis_rpc::pb::{self, backup_marker::Marker};
 use zstd::bulk::Compressor;
 
-use super::{BLOCK_BYTES, SKIPPABLE, WORD};
+use super::{BLOCK_BYTES, MARKER_PREFIX, SKIPPABLE_FRAME_MAGIC};
 
 /// zstd's quickest ordinary level: the node has clients to serve.
-const COMPRESSION: i32 = 1;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// The field of [`pb::BackupRecords`].
-const RECORDS: u32 = 1;
+const RECORDS_FIELD: u32 = 1;
 
 /// Writes a backup, piece by piece.
 pub(crate) struct BackupWriter<'a> {
     out: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     compressor: Compressor<'static>,
     /// The open block.
-    plain: Vec<u8>,
-    end: pb::BackupEnd,
+    block: Vec<u8>,
+    trailer: pb::BackupTrailer,
     jobs: u64,
 }
 
@@ -31,19 +31,19 @@ impl<'a> BackupWriter<'a> {
     /// # Errors
     ///
     /// What `out` said.
-    pub(crate) fn begin(
-        head: pb::BackupHead,
+    pub(crate) fn new(
+        header: pb::BackupHeader,
         out: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<Self> {
-        let mut compressor = Compressor::new(COMPRESSION)?;
+        let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
         // For those who read it with zstd alone.
         compressor.include_checksum(true)?;
-        out(mark(Mark::Head(head)))?;
+        out(encode_marker(Marker::Header(header)))?;
         Ok(Self {
             out,
             compressor,
-            plain: Vec::with_capacity(BLOCK_BYTES),
-            end: pb::BackupEnd::default(),
+            block: Vec::with_capacity(BLOCK_BYTES),
+            trailer: pb::BackupTrailer::default(),
             jobs: 0,
         })
     }
@@ -54,40 +54,44 @@ impl<'a> BackupWriter<'a> {
     ///
     /// What `out` said.
     pub(crate) fn add(&mut self, row: Bytes, job: Option<&JobRow>, body: Bytes) -> io::Result<()> {
-        let end = &mut self.end;
-        end.rows += 1;
-        end.body_bytes += body.len() as u64;
+        let trailer = &mut self.trailer;
+        trailer.rows += 1;
+        trailer.body_bytes += body.len() as u64;
         if let Some(job) = job {
             self.jobs += 1;
             *match job.state {
-                JobState::Ready => &mut end.ready,
-                JobState::Delayed { .. } => &mut end.delayed,
-                JobState::Reserved { .. } => &mut end.reserved,
-                JobState::Buried { .. } => &mut end.buried,
+                JobState::Ready => &mut trailer.ready,
+                JobState::Delayed { .. } => &mut trailer.delayed,
+                JobState::Reserved { .. } => &mut trailer.reserved,
+                JobState::Buried { .. } => &mut trailer.buried,
             } += 1;
         }
         // Messages one behind the other are one message with the fields of all.
-        message::encode(RECORDS, &pb::BackupRecord { row, body }, &mut self.plain);
-        if self.plain.len() < BLOCK_BYTES {
+        message::encode(
+            RECORDS_FIELD,
+            &pb::BackupRecord { row, body },
+            &mut self.block,
+        );
+        if self.block.len() < BLOCK_BYTES {
             return Ok(());
         }
         self.close_block()
     }
 
     fn close_block(&mut self) -> io::Result<()> {
-        let frame = self.compressor.compress(&self.plain)?;
+        let frame = self.compressor.compress(&self.block)?;
         let too_large = |_| io::Error::other("a backup block is too large");
-        self.end.blocks += 1;
-        let mut piece = mark(Mark::Block(pb::BackupBlock {
-            number: self.end.blocks,
-            bytes: frame.len().try_into().map_err(too_large)?,
+        self.trailer.blocks += 1;
+        let mut chunk = encode_marker(Marker::Block(pb::BackupBlock {
+            number: self.trailer.blocks,
+            compressed_bytes: frame.len().try_into().map_err(too_large)?,
             crc: crc32c::crc32c(&frame),
-            plain_bytes: self.plain.len().try_into().map_err(too_large)?,
+            uncompressed_bytes: self.block.len().try_into().map_err(too_large)?,
             jobs: self.jobs,
         }));
-        piece.extend_from_slice(&frame);
-        self.plain.clear();
-        (self.out)(piece)
+        chunk.extend_from_slice(&frame);
+        self.block.clear();
+        (self.out)(chunk)
     }
 
     /// Makes it whole.
@@ -96,23 +100,30 @@ impl<'a> BackupWriter<'a> {
     ///
     /// What `out` said.
     pub(crate) fn finish(mut self) -> io::Result<()> {
-        if !self.plain.is_empty() {
+        if !self.block.is_empty() {
             self.close_block()?;
         }
-        (self.out)(mark(Mark::End(self.end)))
+        (self.out)(encode_marker(Marker::Trailer(self.trailer)))
     }
 
     /// Says why the rest will never come, if anybody still listens.
-    pub(crate) fn give_up(self, why: String) {
+    pub(crate) fn abort(self, reason: String) {
         // The reader sees that the end is missing.
-        let _ = (self.out)(mark(Mark::Broken(why)));
+        let _ = (self.out)(encode_marker(Marker::Aborted(reason)));
     }
 }
 
 /// A skippable frame.
-fn mark(mark: Mark) -> Vec<u8> {
-    let message = pb::BackupMark { mark: Some(mark) }.encode_to_vec();
-    let bytes = (WORD.len() + 4 + message.len()) as u32;
+fn encode_marker(mark: Marker) -> Vec<u8> {
+    let message = pb::BackupMarker { marker: Some(mark) }.encode_to_vec();
+    let bytes = (MARKER_PREFIX.len() + 4 + message.len()) as u32;
     let crc = crc32c::crc32c(&message).to_le_bytes();
-    [&SKIPPABLE[..], &bytes.to_le_bytes(), WORD, &crc, &message].concat()
+    [
+        &SKIPPABLE_FRAME_MAGIC[..],
+        &bytes.to_le_bytes(),
+        MARKER_PREFIX,
+        &crc,
+        &message,
+    ]
+    .concat()
 }

@@ -15,7 +15,7 @@ pub trait LogEngine: Send + Sync + 'static {
     ///
     /// Anything the disk said, or a step that would leave a hole. The caller does not try again, and
     /// nothing is written any more.
-    fn write(&self, steps: &[Step<'_>]) -> io::Result<()>;
+    fn write(&self, ops: &[LogOp<'_>]) -> io::Result<()>;
 
     /// The frames of `range` in order, from its first index that is there, without holes; ends
     /// early once they are `bytes_max` bytes, but not before the first.
@@ -30,7 +30,7 @@ pub trait LogEngine: Send + Sync + 'static {
     /// # Errors
     ///
     /// Anything the disk said.
-    fn named(&self, name: &str) -> io::Result<Option<Bytes>>;
+    fn named_value(&self, name: &str) -> io::Result<Option<Bytes>>;
 
     /// Gives room that is held for later back to the file system, for a disk that is short of it.
     ///
@@ -44,12 +44,12 @@ pub trait LogEngine: Send + Sync + 'static {
     /// # Errors
     ///
     /// What failed.
-    fn health(&self) -> io::Result<()>;
+    fn check_health(&self) -> io::Result<()>;
 }
 
 /// One step of a write.
 #[derive(Clone, Debug)]
-pub enum Step<'a> {
+pub enum LogOp<'a> {
     /// Stores a frame.
     Put {
         /// Under which index.
@@ -63,7 +63,7 @@ pub enum Step<'a> {
         range: Range<u64>,
     },
     /// Stores a small value under a name, replacing what was there.
-    Name {
+    SetValue {
         /// Which name.
         name: &'static str,
         /// What.

@@ -4,26 +4,26 @@
 //! Source: design 10.8.
 
 mod engine;
-mod patience;
+mod ops;
+mod pause_detector;
 mod reader;
 mod recovery;
 mod segments;
-mod steps;
 mod store;
 mod tail;
 mod view;
 mod writer;
 
-pub use engine::{LogEngine, Step};
+pub use engine::{LogEngine, LogOp};
 pub use reader::LogReader;
 pub use store::LogStore;
 
-pub(crate) use segments::Segments;
+pub(crate) use ops::{empty_log_ops, forced_commit_ops};
+pub(crate) use segments::SegmentLog;
 #[cfg(feature = "tamper")]
-pub(crate) use segments::tear;
-pub(crate) use steps::{alone, behind};
+pub(crate) use segments::inject_torn_write;
 
-use trellis_consensus::raft::{Entry, LogId, VoteOf as Vote};
+use trellis_consensus::raft::{Entry, LogId, RaftVote as Vote};
 
 /// Names under which the engine keeps the small values.
 mod names {

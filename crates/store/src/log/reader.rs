@@ -9,76 +9,78 @@ use openraft::OptionalSend;
 use openraft::storage::RaftLogReader;
 use trellis_consensus::raft::TypeConfig;
 
-use super::writer::Shared;
+use super::writer::LogContext;
 use super::{Entry, Vote};
 use crate::codec;
 
 /// Reads the log for replication and apply: from memory, and for those who lag from disk.
 #[derive(Clone)]
 pub struct LogReader {
-    pub(super) shared: Arc<Shared>,
+    pub(super) context: Arc<LogContext>,
 }
 
 /// What memory can say about a range, and what is left for the disk.
-struct Found {
+struct TailLookup {
     /// Lies before `entries`.
-    disk: Range<u64>,
+    disk_range: Range<u64>,
     entries: Vec<Entry>,
     /// [`View::cuts`](super::view::View) at that moment.
-    cuts: u64,
+    removal_count: u64,
 }
 
 impl LogReader {
     /// The entries of `range` that the log contains; at most `bytes_max` bytes, but one at least.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         loop {
-            let found = self.look(&range, bytes_max);
-            if found.disk.is_empty() {
-                return Ok(found.entries);
+            let lookup = self.look_up_in_tail(&range, bytes_max);
+            if lookup.disk_range.is_empty() {
+                return Ok(lookup.entries);
             }
-            let whole = found.disk.clone();
-            let (mut entries, complete) = self.read_disk(whole.clone(), bytes_max).await?;
-            if self.shared.view.read().cuts != found.cuts {
+            let disk_range = lookup.disk_range.clone();
+            let (mut entries, complete) = self.read_disk(disk_range.clone(), bytes_max).await?;
+            if self.context.view.read().removal_count != lookup.removal_count {
                 // Truncated or purged meanwhile; what came from disk may be of two times.
                 continue;
             }
-            let begins = entries.first().map(codec::index);
-            if begins != Some(whole.start) || (complete && entries.len() as u64 != len(&whole)) {
-                return Err(self.damage(format_args!(
+            let first_index = entries.first().map(codec::index);
+            if first_index != Some(disk_range.start)
+                || (complete && entries.len() as u64 != len(&disk_range))
+            {
+                return Err(self.stop_on_damage(format_args!(
                     "some of the entries {} to {} are missing",
-                    whole.start,
-                    whole.end - 1
+                    disk_range.start,
+                    disk_range.end - 1
                 )));
             }
             if complete && bytes_max == usize::MAX {
-                entries.extend(found.entries);
+                entries.extend(lookup.entries);
             }
             return Ok(entries);
         }
     }
 
-    fn look(&self, range: &Range<u64>, bytes_max: usize) -> Found {
-        let view = self.shared.view.read();
+    fn look_up_in_tail(&self, range: &Range<u64>, bytes_max: usize) -> TailLookup {
+        let view = self.context.view.read();
         let start = range.start.max(view.first);
         let end = range.end.min(view.end());
-        let tail = view.tail.first();
-        let (disk, entries) = if start >= end {
+        let tail_start = view.tail.first();
+        let (disk_range, entries) = if start >= end {
             (0..0, Vec::new())
-        } else if start >= tail {
+        } else if start >= tail_start {
             (0..0, view.tail.read(start, end, bytes_max))
         } else {
-            let disk = start..end.min(tail);
+            let disk_range = start..end.min(tail_start);
             // What lies in memory behind it is wanted only if nothing bounds the answer.
             let entries = match bytes_max {
-                usize::MAX => view.tail.read(tail, end, bytes_max),
+                usize::MAX => view.tail.read(tail_start, end, bytes_max),
                 _ => Vec::new(),
             };
-            (disk, entries)
+            (disk_range, entries)
         };
-        Found {
-            disk,
+        TailLookup {
+            disk_range,
             entries,
-            cuts: view.cuts,
+            removal_count: view.removal_count,
         }
     }
 
@@ -88,10 +90,10 @@ impl LogReader {
         range: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<(Vec<Entry>, bool)> {
-        let shared = self.shared.clone();
-        shared.metrics.disk_reads.inc();
+        let context = self.context.clone();
+        context.metrics.disk_reads.inc();
         let read = move || -> io::Result<(Vec<Entry>, bool)> {
-            let frames = shared.engine.read(range.clone(), bytes_max)?;
+            let frames = context.engine.read(range.clone(), bytes_max)?;
             let bytes: usize = frames.iter().map(|(_, frame)| frame.len()).sum();
             let mut entries = Vec::with_capacity(frames.len());
             for (index, frame) in frames {
@@ -107,21 +109,21 @@ impl LogReader {
             Ok((entries, bytes < bytes_max))
         };
         match tokio::task::spawn_blocking(read).await {
-            Ok(Ok(found)) => Ok(found),
+            Ok(Ok(result)) => Ok(result),
             Ok(Err(error)) => Err(self
-                .shared
+                .context
                 .failure
-                .because("cannot read the raft log", &error)),
+                .stop_on_error("cannot read the raft log", &error)),
             Err(error) => Err(io::Error::other(error)),
         }
     }
 
     /// A log that can't be read back is as bad as one that can't be written: it must neither be
     /// replicated with a hole nor be applied.
-    fn damage(&self, what: impl std::fmt::Display) -> io::Error {
-        self.shared
+    fn stop_on_damage(&self, detail: impl std::fmt::Display) -> io::Error {
+        self.context
             .failure
-            .damaged(format_args!("the raft log is damaged: {what}"))
+            .stop_on_damage(format_args!("the raft log is damaged: {detail}"))
     }
 
     fn clamp(&self, range: &impl RangeBounds<u64>) -> Range<u64> {
@@ -135,7 +137,7 @@ impl LogReader {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        let view = self.shared.view.read();
+        let view = self.context.view.read();
         start.max(view.first)..end.min(view.end())
     }
 }
@@ -157,11 +159,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
         // If `start` was purged meanwhile this begins behind it, and openraft sends it all the same.
         // Who gets it refuses the gap (`consensus`, `front.rs`), which ends the stream; the next one
         // begins with a snapshot. Of nothing openraft would make a heartbeat, again and again.
-        self.read(start..end, self.shared.options.read_bytes).await
+        self.read(start..end, self.context.options.read_bytes).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.shared.view.read().vote)
+        Ok(self.context.view.read().vote)
     }
 
     /// Apply reads here: chunk by chunk, so that a long backlog is never in memory at once.
@@ -174,11 +176,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
     {
         let reader = self.clone();
         let range = self.clamp(&range);
-        let start = (reader, range, VecDeque::<Entry>::new());
-        futures::stream::try_unfold(start, |(reader, range, mut ready)| async move {
-            if ready.is_empty() && !range.is_empty() {
+        let initial = (reader, range, VecDeque::<Entry>::new());
+        futures::stream::try_unfold(initial, |(reader, range, mut buffered)| async move {
+            if buffered.is_empty() && !range.is_empty() {
                 let chunk = reader
-                    .read(range.clone(), reader.shared.options.read_bytes)
+                    .read(range.clone(), reader.context.options.read_bytes)
                     .await?;
                 if chunk.is_empty() {
                     return Err(io::Error::other(format!(
@@ -186,11 +188,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
                         range.start
                     )));
                 }
-                ready = chunk.into();
+                buffered = chunk.into();
             }
-            Ok(ready.pop_front().map(|entry| {
+            Ok(buffered.pop_front().map(|entry| {
                 let rest = codec::index(&entry) + 1..range.end;
-                (entry, (reader, rest, ready))
+                (entry, (reader, rest, buffered))
             }))
         })
     }

@@ -2,11 +2,11 @@ use std::io;
 
 use super::engine::LogEngine;
 use super::tail::Tail;
-use super::view::{View, end_of};
+use super::view::{LogView, index_after};
 use super::{LogId, names};
 use crate::codec;
-use crate::gate::Gate;
 use crate::options::LogOptions;
+use crate::watermarks::Watermarks;
 
 /// Bytes of log looked at together while starting: few beside the tail, so that little new memory is touched.
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -22,66 +22,66 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 pub(super) fn recover(
     engine: &dyn LogEngine,
     options: &LogOptions,
-    gate: &Gate,
-) -> io::Result<View> {
+    watermarks: &Watermarks,
+) -> io::Result<LogView> {
     let log_id = |name: &str| -> io::Result<Option<LogId>> {
-        let Some(value) = engine.named(name)? else {
+        let Some(value) = engine.named_value(name)? else {
             return Ok(None);
         };
         codec::decode_log_id(&value)
             .map(Some)
-            .map_err(|error| damage(format!("{name}: {error}")))
+            .map_err(|error| invalid_data(format!("{name}: {error}")))
     };
     let purged = log_id(names::PURGED)?;
     let committed = log_id(names::COMMITTED)?;
-    let vote = match engine.named(names::VOTE)? {
-        Some(value) => {
-            Some(codec::decode_vote(&value).map_err(|error| damage(format!("vote: {error}")))?)
-        }
+    let vote = match engine.named_value(names::VOTE)? {
+        Some(value) => Some(
+            codec::decode_vote(&value).map_err(|error| invalid_data(format!("vote: {error}")))?,
+        ),
         None => None,
     };
 
-    let mut tail = Tail::new(end_of(&purged));
-    let mut first = end_of(&purged);
+    let mut tail = Tail::new(index_after(&purged));
+    let mut first = index_after(&purged);
     let mut last = purged;
-    let mut from = 0;
+    let mut next_index = 0;
     loop {
-        let frames = engine.read(from..u64::MAX, CHUNK_BYTES)?;
+        let frames = engine.read(next_index..u64::MAX, CHUNK_BYTES)?;
         if frames.is_empty() {
             break;
         }
         for (index, frame) in frames {
             let bytes = frame.len();
             let entry = codec::decode_entry(frame)
-                .map_err(|error| damage(format!("entry {index}: {error}")))?;
+                .map_err(|error| invalid_data(format!("entry {index}: {error}")))?;
             let id = codec::log_id(&entry);
             if id.index != index {
-                return Err(damage(format!(
+                return Err(invalid_data(format!(
                     "entry {} is stored at index {index}",
                     id.index
                 )));
             }
-            let virgin = last.is_none() && options.any_start;
-            if index != end_of(&last) && !virgin {
-                return Err(damage(format!(
+            let starts_anywhere = last.is_none() && options.allow_any_first_index;
+            if index != index_after(&last) && !starts_anywhere {
+                return Err(invalid_data(format!(
                     "entry {} is missing before entry {index}",
-                    end_of(&last)
+                    index_after(&last)
                 )));
             }
             if last.as_ref().is_some_and(|last| *last >= id) {
-                return Err(damage(format!(
+                return Err(invalid_data(format!(
                     "entry {index} is older than its predecessor"
                 )));
             }
-            if virgin {
+            if starts_anywhere {
                 first = index;
-                tail.restart(index);
+                tail.reset_if_empty(index);
             }
             tail.push(entry, bytes);
             tail.evict(options.tail_bytes, u64::MAX);
-            gate.appended(index, bytes);
+            watermarks.on_append(index, bytes);
             last = Some(id);
-            from = index + 1;
+            next_index = index + 1;
         }
     }
 
@@ -91,18 +91,18 @@ pub(super) fn recover(
     });
     // Without any entry nothing is committed, whatever is written.
     let committed = committed.filter(|_| last.is_some());
-    gate.set_flushed(end_of(&last).checked_sub(1));
-    Ok(View {
+    watermarks.set_synced(index_after(&last).checked_sub(1));
+    Ok(LogView {
         first,
         purged,
         last,
         committed,
         vote,
         tail,
-        cuts: 0,
+        removal_count: 0,
     })
 }
 
-fn damage(what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn invalid_data(detail: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, detail)
 }

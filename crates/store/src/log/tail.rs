@@ -54,8 +54,8 @@ impl<E: Clone> Tail<E> {
 
     /// Drops the oldest entries while there are more than `bytes_max` bytes; never one that is not
     /// below `flushed`, because the disk could not answer for it.
-    pub(crate) fn evict(&mut self, bytes_max: usize, flushed: u64) {
-        while self.bytes > bytes_max && self.first < flushed {
+    pub(crate) fn evict(&mut self, bytes_max: usize, synced_end: u64) {
+        while self.bytes > bytes_max && self.first < synced_end {
             self.drop_first();
         }
     }
@@ -80,7 +80,7 @@ impl<E: Clone> Tail<E> {
     }
 
     /// Where the first entry goes, if none is held.
-    pub(crate) fn restart(&mut self, first: u64) {
+    pub(crate) fn reset_if_empty(&mut self, first: u64) {
         if self.entries.is_empty() {
             self.first = first;
         }
@@ -107,16 +107,16 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_disk_has_is_dropped() {
+    fn only_synced_entries_are_evicted() {
         let mut tail = tail(5..15);
         tail.evict(50, 8);
-        assert_eq!(tail.first(), 8, "8 is not flushed yet");
+        assert_eq!(tail.first(), 8, "8 is not synced yet");
         tail.evict(50, 15);
         assert_eq!((tail.first(), tail.bytes()), (10, 50));
     }
 
     #[test]
-    fn a_read_stops_at_its_bound_but_not_before_the_first() {
+    fn a_read_respects_the_byte_limit_but_returns_at_least_one_entry() {
         let tail = tail(5..15);
         assert_eq!(tail.read(7, 100, 25), [7, 8]);
         assert_eq!(tail.read(7, 100, 1), [7]);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_below_its_first_it_starts_again_from_there() {
+    fn truncating_before_the_first_entry_restarts_the_tail_there() {
         let mut tail = tail(5..15);
         tail.evict(50, 15);
         tail.truncate(7);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn purged_beyond_its_end_it_starts_behind_that() {
+    fn purging_beyond_the_end_restarts_the_tail_after_the_purge_point() {
         let mut tail = tail(5..15);
         tail.purge(20);
         tail.push(210, 10);

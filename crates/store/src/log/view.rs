@@ -2,7 +2,7 @@ use super::tail::Tail;
 use super::{Entry, LogId, Vote};
 
 /// The log as its readers see it: what was appended, whether it is on disk or not.
-pub(super) struct View {
+pub(super) struct LogView {
     /// Index of the first entry; where it goes, if there is none.
     pub(super) first: u64,
     pub(super) purged: Option<LogId>,
@@ -15,22 +15,22 @@ pub(super) struct View {
     pub(super) tail: Tail<Entry>,
     /// Counts truncations and purges, so that a read that went to disk can tell that the ground
     /// moved under it.
-    pub(super) cuts: u64,
+    pub(super) removal_count: u64,
 }
 
-impl View {
+impl LogView {
     /// Where the next entry goes.
     pub(super) fn end(&self) -> u64 {
-        end_of(&self.last)
+        index_after(&self.last)
     }
 
     /// No entry and never any purged.
-    pub(super) fn is_virgin(&self) -> bool {
+    pub(super) fn is_pristine(&self) -> bool {
         self.last.is_none()
     }
 }
 
 /// The index behind `id`.
-pub(super) fn end_of(id: &Option<LogId>) -> u64 {
+pub(super) fn index_after(id: &Option<LogId>) -> u64 {
     id.as_ref().map_or(0, |id| id.index + 1)
 }

@@ -10,49 +10,49 @@ use tokio::sync::{Notify, oneshot};
 use trellis_consensus::raft::TypeConfig;
 use trellis_types::seeded::{Bug, planted};
 
-use super::engine::{LogEngine, Step};
-use super::view::{View, end_of};
+use super::engine::{LogEngine, LogOp};
+use super::view::{LogView, index_after};
 use super::{Entry, LogId, Vote, names};
 use crate::codec;
-use crate::failure::Failure;
-use crate::gate::Gate;
+use crate::failure::FailureLatch;
 use crate::metrics::LogMetrics;
 use crate::options::LogOptions;
+use crate::watermarks::Watermarks;
 
 /// What the store, its readers and its writer thread share.
-pub(super) struct Shared {
+pub(super) struct LogContext {
     pub(super) options: LogOptions,
     pub(super) engine: Arc<dyn LogEngine>,
-    pub(super) failure: Failure,
-    pub(super) gate: Arc<Gate>,
+    pub(super) failure: FailureLatch,
+    pub(super) watermarks: Arc<Watermarks>,
     pub(super) metrics: LogMetrics,
-    pub(super) view: RwLock<View>,
-    queue: Mutex<Queue>,
-    work: Condvar,
-    room: Notify,
+    pub(super) view: RwLock<LogView>,
+    queue: Mutex<WriteQueue>,
+    work_available: Condvar,
+    space_available: Notify,
 }
 
 /// What waits for the writer, in order: votes, appends, truncations and purges share it.
 #[derive(Default)]
-struct Queue {
-    ops: VecDeque<Op>,
+struct WriteQueue {
+    requests: VecDeque<QueuedRequest>,
     bytes: usize,
     /// Since when a write is under way, if there is one.
-    writing: Option<Instant>,
+    write_started_at: Option<Instant>,
     /// No more work comes; what is there is still written.
     closed: bool,
     /// The writer is gone: nothing would ever be written.
-    dead: bool,
+    writer_stopped: bool,
 }
 
-struct Op {
-    since: Instant,
+struct QueuedRequest {
+    queued_at: Instant,
     bytes: usize,
-    what: What,
+    kind: WriteRequest,
 }
 
 /// One thing to write, and whom to tell when it is on disk.
-pub(super) enum What {
+pub(super) enum WriteRequest {
     Append {
         entries: Vec<Entry>,
         done: IOFlushed<TypeConfig>,
@@ -68,51 +68,51 @@ pub(super) enum What {
         done: oneshot::Sender<io::Result<()>>,
     },
     /// Removes what is from `start` up to `upto`.
-    Purge { start: u64, upto: LogId },
+    Purge { start: u64, up_to: LogId },
 }
 
-impl Shared {
+impl LogContext {
     pub(super) fn new(
         options: LogOptions,
         engine: Arc<dyn LogEngine>,
-        failure: Failure,
-        gate: Arc<Gate>,
-        view: View,
+        failure: FailureLatch,
+        watermarks: Arc<Watermarks>,
+        view: LogView,
     ) -> Self {
         Self {
             options,
             engine,
             failure,
-            gate,
+            watermarks,
             metrics: LogMetrics::default(),
             view: RwLock::new(view),
             queue: Mutex::default(),
-            work: Condvar::new(),
-            room: Notify::new(),
+            work_available: Condvar::new(),
+            space_available: Notify::new(),
         }
     }
 
     /// Queues one thing; it is written with everything else that waits then.
-    pub(super) fn submit(&self, bytes: usize, what: What) -> io::Result<()> {
+    pub(super) fn submit(&self, bytes: usize, request: WriteRequest) -> io::Result<()> {
         self.failure.check()?;
         let mut queue = self.queue.lock();
-        if queue.dead || queue.closed {
+        if queue.writer_stopped || queue.closed {
             return Err(io::Error::other("the log is closed"));
         }
         queue.bytes += bytes;
-        queue.ops.push_back(Op {
-            since: Instant::now(),
+        queue.requests.push_back(QueuedRequest {
+            queued_at: Instant::now(),
             bytes,
-            what,
+            kind: request,
         });
-        self.work.notify_one();
+        self.work_available.notify_one();
         Ok(())
     }
 
     /// Waits until the queue has room. One item of any size is let in when it is empty.
-    pub(super) async fn room(&self) -> io::Result<()> {
+    pub(super) async fn wait_for_space(&self) -> io::Result<()> {
         loop {
-            let freed = self.room.notified();
+            let freed = self.space_available.notified();
             self.failure.check()?;
             if self.queue.lock().bytes < self.options.queue_bytes {
                 return Ok(());
@@ -123,71 +123,71 @@ impl Shared {
 
     /// For how long nothing has come onto the disk although something waits for it. A long queue
     /// before a disk that moves is no hang.
-    pub(super) fn outstanding(&self) -> Option<Duration> {
+    pub(super) fn stalled_for(&self) -> Option<Duration> {
         let queue = self.queue.lock();
         let since = queue
-            .writing
-            .or_else(|| queue.ops.front().map(|op| op.since))?;
+            .write_started_at
+            .or_else(|| queue.requests.front().map(|request| request.queued_at))?;
         Some(since.elapsed())
     }
 
     /// Something failed: those who wait for room should not go on.
     pub(super) fn wake(&self) {
-        self.room.notify_waiters();
-        self.gate.wake();
+        self.space_available.notify_waiters();
+        self.watermarks.wake();
     }
 
     /// What waits is still written; then the writer ends.
     pub(super) fn close(&self) {
         self.queue.lock().closed = true;
-        self.work.notify_all();
+        self.work_available.notify_all();
     }
 
     /// Takes what waits, as much as goes with one sync. `None` when there will be nothing more.
-    fn take(&self) -> Option<VecDeque<Op>> {
+    fn next_batch(&self) -> Option<VecDeque<QueuedRequest>> {
         let mut queue = self.queue.lock();
-        queue.writing = None;
-        while queue.ops.is_empty() {
+        queue.write_started_at = None;
+        while queue.requests.is_empty() {
             if queue.closed {
-                queue.dead = true;
+                queue.writer_stopped = true;
                 return None;
             }
-            self.work.wait(&mut queue);
+            self.work_available.wait(&mut queue);
         }
         let mut bytes = 0;
         let mut count = 0;
-        for op in &queue.ops {
-            if count > 0 && bytes + op.bytes > self.options.batch_bytes {
+        for request in &queue.requests {
+            if count > 0 && bytes + request.bytes > self.options.batch_bytes {
                 break;
             }
-            bytes += op.bytes;
+            bytes += request.bytes;
             count += 1;
         }
-        let rest = queue.ops.split_off(count);
-        let taken = std::mem::replace(&mut queue.ops, rest);
-        queue.writing = taken.front().map(|_| Instant::now());
+        let rest = queue.requests.split_off(count);
+        let batch = std::mem::replace(&mut queue.requests, rest);
+        queue.write_started_at = batch.front().map(|_| Instant::now());
         queue.bytes -= bytes;
-        self.room.notify_waiters();
-        Some(taken)
+        self.space_available.notify_waiters();
+        Some(batch)
     }
 
     /// Nothing will be written any more: says so to everybody who waits.
-    fn give_up(&self, ops: VecDeque<Op>, reason: &str) {
-        let waiting = {
+    fn fail_all(&self, requests: VecDeque<QueuedRequest>, reason: &str) {
+        let queued = {
             let mut queue = self.queue.lock();
-            queue.dead = true;
+            queue.writer_stopped = true;
             queue.bytes = 0;
-            std::mem::take(&mut queue.ops)
+            std::mem::take(&mut queue.requests)
         };
-        for op in ops.into_iter().chain(waiting) {
+        for request in requests.into_iter().chain(queued) {
             let error = io::Error::other(reason.to_owned());
-            match op.what {
-                What::Append { done, .. } => done.io_completed(Err(error)),
+            match request.kind {
+                WriteRequest::Append { done, .. } => done.io_completed(Err(error)),
                 // Who does not listen any more does not need to know.
-                What::Vote { done, .. } | What::Truncate { done, .. } => {
+                WriteRequest::Vote { done, .. } | WriteRequest::Truncate { done, .. } => {
                     let _ = done.send(Err(error));
                 }
-                What::Purge { .. } => {}
+                WriteRequest::Purge { .. } => {}
             }
         }
     }
@@ -195,43 +195,45 @@ impl Shared {
 
 /// The only one who writes. Everything that was queued while the previous sync ran goes with the
 /// next one.
-pub(super) struct Writer {
-    shared: Arc<Shared>,
+pub(super) struct LogWriter {
+    context: Arc<LogContext>,
     /// The last entry on disk.
-    flushed: Option<LogId>,
+    last_synced: Option<LogId>,
     /// What the disk says is committed.
     committed: Option<LogId>,
 }
 
-impl Writer {
+impl LogWriter {
     pub(super) fn new(
-        shared: Arc<Shared>,
-        flushed: Option<LogId>,
+        context: Arc<LogContext>,
+        last_synced: Option<LogId>,
         committed: Option<LogId>,
     ) -> Self {
         Self {
-            shared,
-            flushed,
+            context,
+            last_synced,
             committed,
         }
     }
 
     pub(super) fn run(mut self) {
-        let shared = self.shared.clone();
-        while let Some(ops) = shared.take() {
-            if shared.failure.happened() {
-                shared.give_up(ops, "an earlier write failed");
+        let context = self.context.clone();
+        while let Some(requests) = context.next_batch() {
+            if context.failure.has_failed() {
+                context.fail_all(requests, "an earlier write failed");
                 break;
             }
-            let mut written = self.write(&ops);
-            if written.is_err() && planted(Bug::FsyncErrorTrusted) {
-                written = self.write(&ops);
+            let mut result = self.write(&requests);
+            if result.is_err() && planted(Bug::FsyncErrorTrusted) {
+                result = self.write(&requests);
             }
-            match written {
-                Ok(()) => self.acknowledge(ops),
+            match result {
+                Ok(()) => self.acknowledge(requests),
                 Err(error) => {
-                    let error = shared.failure.because("cannot write the raft log", &error);
-                    shared.give_up(ops, &error.to_string());
+                    let error = context
+                        .failure
+                        .stop_on_error("cannot write the raft log", &error);
+                    context.fail_all(requests, &error.to_string());
                     break;
                 }
             }
@@ -239,11 +241,11 @@ impl Writer {
     }
 
     /// One write with one sync for all of `ops`.
-    fn write(&mut self, ops: &VecDeque<Op>) -> io::Result<()> {
-        let frames: Vec<(u64, Bytes)> = ops
+    fn write(&mut self, requests: &VecDeque<QueuedRequest>) -> io::Result<()> {
+        let frames: Vec<(u64, Bytes)> = requests
             .iter()
-            .filter_map(|op| match &op.what {
-                What::Append { entries, .. } => Some(entries),
+            .filter_map(|request| match &request.kind {
+                WriteRequest::Append { entries, .. } => Some(entries),
                 _ => None,
             })
             .flatten()
@@ -251,14 +253,14 @@ impl Writer {
             .collect();
         let mut next_frame = frames.iter();
 
-        let mut steps = Vec::with_capacity(frames.len() + 4);
-        let mut last = self.flushed;
+        let mut ops = Vec::with_capacity(frames.len() + 4);
+        let mut last = self.last_synced;
         let mut truncated = false;
-        for op in ops {
-            match &op.what {
-                What::Append { entries, .. } => {
+        for request in requests {
+            match &request.kind {
+                WriteRequest::Append { entries, .. } => {
                     for (index, frame) in next_frame.by_ref().take(entries.len()) {
-                        steps.push(Step::Put {
+                        ops.push(LogOp::Put {
                             index: *index,
                             frame,
                         });
@@ -267,55 +269,57 @@ impl Writer {
                         last = Some(codec::log_id(entry));
                     }
                 }
-                What::Vote { vote, .. } => steps.push(Step::Name {
+                WriteRequest::Vote { vote, .. } => ops.push(LogOp::SetValue {
                     name: names::VOTE,
                     value: codec::encode_vote(vote),
                 }),
-                What::Truncate { after, end, .. } => {
+                WriteRequest::Truncate { after, end, .. } => {
                     truncated = true;
                     last = *after;
-                    steps.push(Step::Remove {
-                        range: end_of(after)..*end,
+                    ops.push(LogOp::Remove {
+                        range: index_after(after)..*end,
                     });
                 }
-                What::Purge { start, upto } => {
-                    if upto.index >= end_of(&last) {
-                        last = Some(*upto);
+                WriteRequest::Purge { start, up_to } => {
+                    if up_to.index >= index_after(&last) {
+                        last = Some(*up_to);
                     }
-                    if *start <= upto.index {
-                        steps.push(Step::Remove {
-                            range: *start..upto.index + 1,
+                    if *start <= up_to.index {
+                        ops.push(LogOp::Remove {
+                            range: *start..up_to.index + 1,
                         });
                     }
-                    steps.push(Step::Name {
+                    ops.push(LogOp::SetValue {
                         name: names::PURGED,
-                        value: codec::encode_log_id(upto),
+                        value: codec::encode_log_id(up_to),
                     });
                 }
             }
         }
         if !truncated
-            && let Some(committed) = self.committed_upto(&last)
+            && let Some(committed) = self.storable_committed(&last)
             && self.committed.as_ref() != Some(&committed)
         {
-            steps.push(Step::Name {
+            ops.push(LogOp::SetValue {
                 name: names::COMMITTED,
                 value: codec::encode_log_id(&committed),
             });
             self.committed = Some(committed);
         }
-        if !steps.is_empty() {
-            let began = Instant::now();
-            self.shared.engine.write(&steps)?;
-            let metrics = &self.shared.metrics;
-            metrics.sync_seconds.observe(began.elapsed().as_secs_f64());
+        if !ops.is_empty() {
+            let started_at = Instant::now();
+            self.context.engine.write(&ops)?;
+            let metrics = &self.context.metrics;
+            metrics
+                .sync_seconds
+                .observe(started_at.elapsed().as_secs_f64());
             metrics.entries_per_sync.observe(frames.len() as f64);
             metrics.entries.inc_by(frames.len() as u64);
             metrics
                 .bytes
                 .inc_by(frames.iter().map(|(_, frame)| frame.len() as u64).sum());
         }
-        self.flushed = last;
+        self.last_synced = last;
         Ok(())
     }
 
@@ -324,8 +328,8 @@ impl Writer {
     ///
     /// A truncation returns only when it is on disk and nothing is committed that is truncated
     /// later, so below `committed` the log on disk is the committed one.
-    fn committed_upto(&self, last: &Option<LogId>) -> Option<LogId> {
-        let committed = self.shared.view.read().committed?;
+    fn storable_committed(&self, last: &Option<LogId>) -> Option<LogId> {
+        let committed = self.context.view.read().committed?;
         let last = (*last)?;
         Some(if committed.index <= last.index {
             committed
@@ -335,41 +339,41 @@ impl Writer {
     }
 
     /// Tells everybody in order that what they asked for is on disk.
-    fn acknowledge(&self, ops: VecDeque<Op>) {
-        let shared = self.shared.clone();
-        let end = end_of(&self.flushed);
+    fn acknowledge(&self, requests: VecDeque<QueuedRequest>) {
+        let context = self.context.clone();
+        let end = index_after(&self.last_synced);
         {
-            let mut view = shared.view.write();
-            view.tail.evict(shared.options.tail_bytes, end);
-            for op in &ops {
-                if let What::Vote { vote, .. } = &op.what {
+            let mut view = context.view.write();
+            view.tail.evict(context.options.tail_bytes, end);
+            for request in &requests {
+                if let WriteRequest::Vote { vote, .. } = &request.kind {
                     view.vote = Some(*vote);
                 }
             }
-            shared
+            context
                 .metrics
                 .tail_bytes
                 .set(as_gauge(view.tail.bytes() as u64));
         }
-        shared.gate.set_flushed(end.checked_sub(1));
-        shared
+        context.watermarks.set_synced(end.checked_sub(1));
+        context
             .metrics
-            .flushed_index
+            .synced_index
             .set(as_gauge(end.saturating_sub(1)));
-        for op in ops {
-            match op.what {
-                What::Append { done, .. } => done.io_completed(Ok(())),
+        for request in requests {
+            match request.kind {
+                WriteRequest::Append { done, .. } => done.io_completed(Ok(())),
                 // Who does not listen any more does not need to know.
-                What::Vote { done, .. } | What::Truncate { done, .. } => {
+                WriteRequest::Vote { done, .. } | WriteRequest::Truncate { done, .. } => {
                     let _ = done.send(Ok(()));
                 }
-                What::Purge { .. } => {}
+                WriteRequest::Purge { .. } => {}
             }
         }
-        shared
+        context
             .metrics
-            .held_bytes
-            .set(as_gauge(shared.gate.held_bytes()));
+            .log_bytes
+            .set(as_gauge(context.watermarks.log_bytes()));
     }
 }
 

@@ -6,38 +6,38 @@ use std::path::{Path, PathBuf};
 use trellis_consensus::{Position, SnapshotFile, SnapshotReceiver};
 use trellis_types::seeded::{Bug, planted};
 
-use super::manifest::{Manifest, is_immutable, is_plain};
-use super::stored::data;
+use super::manifest::{Manifest, is_immutable, is_safe_file_name};
+use super::stored::data_path_of;
 use crate::codec;
-use crate::folder;
-use crate::state::{look_through, position_in};
+use crate::data_dir;
+use crate::state::{read_position_at, verify_state};
 
 /// More files than any state has; a peer that announces more is not believed.
 const FILES_MAX: usize = 100_000;
 
 /// A snapshot on its way in. Dropped before it is adopted, its folder goes.
-pub(crate) struct Incoming {
-    folder: Unfinished,
+pub(crate) struct IncomingSnapshot {
+    dir: TempSnapshotDir,
     files: Vec<SnapshotFile>,
     names: BTreeSet<String>,
-    open: Option<Open>,
+    current_file: Option<IncomingFile>,
     finished: bool,
 }
 
 /// The file whose bytes come now.
-struct Open {
+struct IncomingFile {
     file: File,
-    promised: SnapshotFile,
+    expected: SnapshotFile,
     len: u64,
     crc: u32,
 }
 
 /// A folder that is removed unless it becomes a snapshot.
-pub(super) struct Unfinished(Option<PathBuf>);
+pub(super) struct TempSnapshotDir(Option<PathBuf>);
 
-impl Unfinished {
+impl TempSnapshotDir {
     /// Makes `path` with a `data` folder in it.
-    pub(super) fn make(path: PathBuf) -> io::Result<Self> {
+    pub(super) fn create(path: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&path)?;
         Ok(Self(Some(path)))
     }
@@ -56,10 +56,10 @@ impl Unfinished {
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for TempSnapshotDir {
     fn drop(&mut self) {
         if let Some(path) = self.0.take()
-            && let Err(error) = folder::remove_folder(&path)
+            && let Err(error) = data_dir::remove_dir_if_exists(&path)
         {
             // The next start removes it.
             tracing::warn!(path = %path.display(), %error, "cannot remove a partial snapshot");
@@ -68,12 +68,12 @@ impl Drop for Unfinished {
 }
 
 /// All files of a snapshot with its manifest, not yet among the snapshots.
-pub(crate) struct Complete {
-    pub(super) folder: Unfinished,
+pub(crate) struct StagedSnapshot {
+    pub(super) dir: TempSnapshotDir,
     pub(super) manifest: Manifest,
 }
 
-impl Complete {
+impl StagedSnapshot {
     pub(crate) fn position(&self) -> Position {
         self.manifest.position
     }
@@ -82,7 +82,7 @@ impl Complete {
     /// others copied. Durable but for the name of `path` itself.
     pub(crate) fn link_into(&self, path: &Path) -> io::Result<()> {
         fs::create_dir_all(path)?;
-        let from = data(self.folder.path()?);
+        let from = data_path_of(self.dir.path()?);
         for file in &self.manifest.files {
             let (from, to) = (from.join(&file.name), path.join(&file.name));
             if is_immutable(&file.name) {
@@ -92,81 +92,81 @@ impl Complete {
                 File::open(to)?.sync_all()?;
             }
         }
-        folder::sync_dir(path)
+        data_dir::sync_dir(path)
     }
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     pub(super) fn new(path: PathBuf) -> io::Result<Self> {
-        fs::create_dir_all(data(&path))?;
+        fs::create_dir_all(data_path_of(&path))?;
         Ok(Self {
-            folder: Unfinished::make(path)?,
+            dir: TempSnapshotDir::create(path)?,
             files: Vec::new(),
             names: BTreeSet::new(),
-            open: None,
+            current_file: None,
             finished: false,
         })
     }
 
     /// Reads position and membership from the files themselves and writes the manifest.
-    pub(crate) fn complete(self) -> io::Result<Complete> {
+    pub(crate) fn into_staged(self) -> io::Result<StagedSnapshot> {
         if !self.finished {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 "the snapshot was not received completely",
             ));
         }
-        let path = self.folder.path()?;
-        let (position, membership) = position_in(&data(path))?;
+        let path = self.dir.path()?;
+        let (position, membership) = read_position_at(&data_path_of(path))?;
         let manifest = Manifest {
             position,
             membership,
             files: self.files,
         };
         manifest.write(path)?;
-        Ok(Complete {
-            folder: self.folder,
+        Ok(StagedSnapshot {
+            dir: self.dir,
             manifest,
         })
     }
 
     /// The file that was begun last is as it was promised, and durable.
-    fn close(&mut self) -> io::Result<()> {
-        let Some(open) = self.open.take() else {
+    fn finish_file(&mut self) -> io::Result<()> {
+        let Some(current_file) = self.current_file.take() else {
             return Ok(());
         };
-        let promised = open.promised;
-        let damaged = open.len != promised.len || open.crc != promised.crc32c;
+        let expected = current_file.expected;
+        let damaged = current_file.len != expected.len || current_file.crc != expected.crc32c;
         if damaged && !planted(Bug::SnapshotNotChecked) {
-            return Err(codec::invalid(format!(
+            return Err(codec::invalid_data(format!(
                 "snapshot file {} arrived damaged: {} bytes with checksum {:08x} instead of {} with {:08x}",
-                promised.name, open.len, open.crc, promised.len, promised.crc32c
+                expected.name, current_file.len, current_file.crc, expected.len, expected.crc32c
             )));
         }
-        open.file.sync_all()?;
-        self.files.push(promised);
+        current_file.file.sync_all()?;
+        self.files.push(expected);
         Ok(())
     }
 }
 
-impl SnapshotReceiver for Incoming {
-    fn begin(&mut self, file: &SnapshotFile) -> io::Result<()> {
-        self.close()?;
-        if self.finished || self.files.len() >= FILES_MAX || !is_plain(&file.name) {
-            return Err(codec::invalid(format!(
+impl SnapshotReceiver for IncomingSnapshot {
+    fn begin_file(&mut self, file: &SnapshotFile) -> io::Result<()> {
+        self.finish_file()?;
+        if self.finished || self.files.len() >= FILES_MAX || !is_safe_file_name(&file.name) {
+            return Err(codec::invalid_data(format!(
                 "invalid file name {:?} in the snapshot",
                 file.name
             )));
         }
         if !self.names.insert(file.name.clone()) {
-            return Err(codec::invalid(format!(
+            return Err(codec::invalid_data(format!(
                 "the snapshot contains {} twice",
                 file.name
             )));
         }
-        self.open = Some(Open {
-            file: File::create_new(data(self.folder.path()?).join(&file.name))?,
-            promised: file.clone(),
+        self.current_file = Some(IncomingFile {
+            file: File::create_new(data_path_of(self.dir.path()?).join(&file.name))?,
+            expected: file.clone(),
             len: 0,
             crc: 0,
         });
@@ -174,33 +174,33 @@ impl SnapshotReceiver for Incoming {
     }
 
     fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
-        let Some(open) = &mut self.open else {
-            return Err(codec::invalid(
+        let Some(current_file) = &mut self.current_file else {
+            return Err(codec::invalid_data(
                 "the snapshot has data that belongs to no file",
             ));
         };
-        let len = open.len + chunk.len() as u64;
-        if len > open.promised.len {
-            return Err(codec::invalid(format!(
+        let len = current_file.len + chunk.len() as u64;
+        if len > current_file.expected.len {
+            return Err(codec::invalid_data(format!(
                 "snapshot file {} is longer than the manifest states",
-                open.promised.name
+                current_file.expected.name
             )));
         }
-        open.file.write_all(chunk)?;
-        open.crc = crc32c::crc32c_append(open.crc, chunk);
-        open.len = len;
+        current_file.file.write_all(chunk)?;
+        current_file.crc = crc32c::crc32c_append(current_file.crc, chunk);
+        current_file.len = len;
         Ok(())
     }
 
     fn finish(&mut self) -> io::Result<()> {
-        self.close()?;
-        let path = self.folder.path()?;
-        folder::sync_dir(&data(path))?;
-        folder::sync_dir(path)?;
+        self.finish_file()?;
+        let path = self.dir.path()?;
+        data_dir::sync_dir(&data_path_of(path))?;
+        data_dir::sync_dir(path)?;
         // What was damaged on the sender's disk before it was summed up comes with good sums. Found
         // only when it is installed, it would end this node, and again after every restart.
         if !planted(Bug::SnapshotNotChecked) {
-            look_through(&data(path))?;
+            verify_state(&data_path_of(path))?;
         }
         self.finished = true;
         Ok(())

@@ -6,9 +6,9 @@ use prost::Message;
 use trellis_consensus::{Membership, Position, SnapshotFile};
 use trellis_rpc::pb;
 
-use super::pace::Pace;
+use super::rate_limiter::RateLimiter;
 use crate::codec;
-use crate::folder;
+use crate::data_dir;
 
 /// What a snapshot consists of. Its file is there exactly if the snapshot is whole.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,7 +18,7 @@ pub(super) struct Manifest {
     pub(super) files: Vec<SnapshotFile>,
 }
 
-const NAME: &str = "manifest";
+const FILE_NAME: &str = "manifest";
 
 impl Manifest {
     /// Reads the one in `folder`; `None` if there is none.
@@ -26,22 +26,22 @@ impl Manifest {
     /// # Errors
     ///
     /// `InvalidData` if it is damaged; else what the disk said.
-    pub(super) fn read(folder: &Path) -> io::Result<Option<Self>> {
-        let raw = match fs::read(folder.join(NAME)) {
+    pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
+        let raw = match fs::read(dir.join(FILE_NAME)) {
             Ok(raw) => raw,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        let (crc, rest) = raw
+        let (crc, message) = raw
             .split_first_chunk::<4>()
-            .ok_or_else(|| codec::invalid("the manifest is truncated"))?;
-        if crc32c::crc32c(rest) != u32::from_le_bytes(*crc) {
-            return Err(codec::invalid("the manifest has an invalid checksum"));
+            .ok_or_else(|| codec::invalid_data("the manifest is truncated"))?;
+        if crc32c::crc32c(message) != u32::from_le_bytes(*crc) {
+            return Err(codec::invalid_data("the manifest has an invalid checksum"));
         }
-        let manifest = pb::SnapshotManifest::decode(rest).map_err(codec::invalid)?;
+        let manifest = pb::SnapshotManifest::decode(message).map_err(codec::invalid_data)?;
         let position = manifest
             .position
-            .ok_or_else(|| codec::invalid("the manifest has no log position"))?;
+            .ok_or_else(|| codec::invalid_data("the manifest has no log position"))?;
         Ok(Some(Self {
             position: position.into(),
             membership: manifest.membership.unwrap_or_default().into(),
@@ -62,7 +62,7 @@ impl Manifest {
     /// # Errors
     ///
     /// What the disk said.
-    pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
+    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         let manifest = pb::SnapshotManifest {
             vote: None,
             position: Some(self.position.into()),
@@ -77,9 +77,9 @@ impl Manifest {
                 })
                 .collect(),
         };
-        let rest = manifest.encode_to_vec();
-        let crc = crc32c::crc32c(&rest).to_le_bytes();
-        folder::replace_file(&folder.join(NAME), &[&crc[..], &rest].concat())
+        let message = manifest.encode_to_vec();
+        let crc = crc32c::crc32c(&message).to_le_bytes();
+        data_dir::replace_file(&dir.join(FILE_NAME), &[&crc[..], &message].concat())
     }
 }
 
@@ -88,7 +88,11 @@ const READ_BYTES: usize = 256 * 1024;
 
 /// Length and CRC-32C of a file, read at `pace`. One that RocksDB has written to its end is durable
 /// already; others are made so on the way.
-pub(super) fn sum(path: &Path, is_durable: bool, pace: &mut Pace) -> io::Result<(u64, u32)> {
+pub(super) fn checksum_file(
+    path: &Path,
+    is_durable: bool,
+    limiter: &mut RateLimiter,
+) -> io::Result<(u64, u32)> {
     let mut file = File::open(path)?;
     let mut buffer = vec![0; READ_BYTES];
     let (mut len, mut crc) = (0, 0);
@@ -98,7 +102,7 @@ pub(super) fn sum(path: &Path, is_durable: bool, pace: &mut Pace) -> io::Result<
             read => {
                 len += read as u64;
                 crc = crc32c::crc32c_append(crc, &buffer[..read]);
-                pace.keep(read);
+                limiter.throttle(read);
             }
         }
     }
@@ -110,12 +114,12 @@ pub(super) fn sum(path: &Path, is_durable: bool, pace: &mut Pace) -> io::Result<
 
 /// Whether a file that a peer names may be made: a plain name, not one that RocksDB would take for
 /// something else.
-pub(super) fn is_plain(name: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+pub(super) fn is_safe_file_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     !name.is_empty()
         && name.len() <= 64
         && !name.starts_with('.')
-        && name.bytes().all(plain)
+        && name.bytes().all(is_allowed)
         && !is_scratch(name)
 }
 

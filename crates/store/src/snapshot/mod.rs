@@ -4,12 +4,12 @@
 //! checksums; taken in beside the state and only then swapped for it. Source: design 10.3 to 10.5
 //! and 10.11.
 
-mod folder;
+mod directory;
 mod incoming;
 mod manifest;
-mod pace;
+mod rate_limiter;
 mod stored;
 
-pub(crate) use folder::SnapshotFolder;
-pub(crate) use incoming::{Complete, Incoming};
-pub(crate) use pace::Pace;
+pub(crate) use directory::SnapshotDir;
+pub(crate) use incoming::{IncomingSnapshot, StagedSnapshot};
+pub(crate) use rate_limiter::RateLimiter;

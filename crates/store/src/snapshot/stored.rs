@@ -9,60 +9,60 @@ use parking_lot::Mutex;
 use trellis_consensus::{Membership, Position, Snapshot, SnapshotFile};
 
 use super::manifest::Manifest;
-use crate::failure::Failure;
+use crate::failure::FailureLatch;
 
 /// A whole snapshot on disk. Its folder goes when a newer one has taken its place and nobody reads
 /// in it any more.
-pub(crate) struct Stored {
-    folder: PathBuf,
+pub(crate) struct StoredSnapshot {
+    dir: PathBuf,
     manifest: Manifest,
     obsolete: AtomicBool,
-    failure: Failure,
+    failure: FailureLatch,
     /// How far the file that was begun last was read, in order.
-    reading: Mutex<Reading>,
+    progress: Mutex<ReadProgress>,
 }
 
 /// A file that is read from its begin to its end, and the checksum so far.
 #[derive(Default)]
-struct Reading {
+struct ReadProgress {
     name: String,
     offset: u64,
     crc: u32,
 }
 
-impl Stored {
-    pub(super) fn new(folder: PathBuf, manifest: Manifest, failure: &Failure) -> Self {
+impl StoredSnapshot {
+    pub(super) fn new(dir: PathBuf, manifest: Manifest, failure: &FailureLatch) -> Self {
         Self {
-            folder,
+            dir,
             manifest,
             obsolete: AtomicBool::new(false),
             failure: failure.clone(),
-            reading: Mutex::default(),
+            progress: Mutex::default(),
         }
     }
 
     /// A file that goes out whole is looked at on the way: its receiver refuses it if it is not
     /// what the manifest promises, and would do so for ever (fault 35). Its tables are those of the
     /// state, so this node is out then.
-    fn look(&self, file: &SnapshotFile, offset: u64, chunk: &[u8]) -> io::Result<()> {
-        let mut reading = self.reading.lock();
+    fn verify_chunk(&self, file: &SnapshotFile, offset: u64, chunk: &[u8]) -> io::Result<()> {
+        let mut progress = self.progress.lock();
         if offset == 0 {
-            *reading = Reading {
+            *progress = ReadProgress {
                 name: file.name.clone(),
-                ..Reading::default()
+                ..ReadProgress::default()
             };
         }
-        if reading.name != file.name || reading.offset != offset {
+        if progress.name != file.name || progress.offset != offset {
             return Ok(());
         }
-        reading.offset += chunk.len() as u64;
-        reading.crc = crc32c::crc32c_append(reading.crc, chunk);
-        if reading.offset == file.len && reading.crc != file.crc32c {
+        progress.offset += chunk.len() as u64;
+        progress.crc = crc32c::crc32c_append(progress.crc, chunk);
+        if progress.offset == file.len && progress.crc != file.crc32c {
             let (name, crc) = (&file.name, file.crc32c);
-            return Err(self.failure.damaged(format_args!(
+            return Err(self.failure.stop_on_damage(format_args!(
                 "{name} of the snapshot in {} has checksum {:08x} instead of {crc:08x}",
-                self.folder.display(),
-                reading.crc,
+                self.dir.display(),
+                progress.crc,
             )));
         }
         Ok(())
@@ -70,21 +70,21 @@ impl Stored {
 
     /// Looks whether all files are there, with the right length; their content is looked at by who
     /// receives it.
-    pub(super) fn open(folder: PathBuf, failure: &Failure) -> io::Result<Option<Self>> {
-        let Some(manifest) = Manifest::read(&folder)? else {
+    pub(super) fn open(dir: PathBuf, failure: &FailureLatch) -> io::Result<Option<Self>> {
+        let Some(manifest) = Manifest::read(&dir)? else {
             return Ok(None);
         };
         for file in &manifest.files {
-            match fs::metadata(data(&folder).join(&file.name)) {
-                Ok(found) if found.len() == file.len => {}
+            match fs::metadata(data_path_of(&dir).join(&file.name)) {
+                Ok(metadata) if metadata.len() == file.len => {}
                 _ => return Ok(None),
             }
         }
-        Ok(Some(Self::new(folder, manifest, failure)))
+        Ok(Some(Self::new(dir, manifest, failure)))
     }
 
     /// Whether it is newer than that, or the same.
-    pub(super) fn is_as_good_as(&self, other: &Manifest) -> bool {
+    pub(super) fn is_newer_or_identical(&self, other: &Manifest) -> bool {
         let ours = &self.manifest;
         ours.position > other.position || ours == other
     }
@@ -95,37 +95,41 @@ impl Stored {
 
     /// The checksum of a file that is the same as this snapshot's of that name: the very same one,
     /// by hard link.
-    pub(super) fn sum_of_same(&self, path: &Path, name: &str) -> io::Result<Option<(u64, u32)>> {
+    pub(super) fn checksum_if_same_file(
+        &self,
+        path: &Path,
+        name: &str,
+    ) -> io::Result<Option<(u64, u32)>> {
         let Some(file) = self.manifest.files.iter().find(|file| file.name == name) else {
             return Ok(None);
         };
-        let (mine, theirs) = (
-            fs::metadata(data(&self.folder).join(name))?,
+        let (ours, theirs) = (
+            fs::metadata(data_path_of(&self.dir).join(name))?,
             fs::metadata(path)?,
         );
         let same =
-            mine.ino() == theirs.ino() && mine.dev() == theirs.dev() && theirs.len() == file.len;
+            ours.ino() == theirs.ino() && ours.dev() == theirs.dev() && theirs.len() == file.len;
         Ok(same.then_some((file.len, file.crc32c)))
     }
 }
 
 /// Where the files of the snapshot in `folder` are, apart from its manifest.
-pub(super) fn data(folder: &Path) -> PathBuf {
-    folder.join("data")
+pub(super) fn data_path_of(dir: &Path) -> PathBuf {
+    dir.join("data")
 }
 
-impl Drop for Stored {
+impl Drop for StoredSnapshot {
     fn drop(&mut self) {
         if self.obsolete.load(Ordering::Relaxed)
-            && let Err(error) = fs::remove_dir_all(&self.folder)
+            && let Err(error) = fs::remove_dir_all(&self.dir)
         {
             // The next start removes it.
-            tracing::warn!(path = %self.folder.display(), %error, "cannot remove an old snapshot");
+            tracing::warn!(path = %self.dir.display(), %error, "cannot remove an old snapshot");
         }
     }
 }
 
-impl Snapshot for Stored {
+impl Snapshot for StoredSnapshot {
     fn position(&self) -> Position {
         self.manifest.position
     }
@@ -145,11 +149,11 @@ impl Snapshot for Stored {
                 format!("the snapshot has no file {name:?}"),
             ));
         };
-        let left = file.len.saturating_sub(offset);
-        let len = len.min(usize::try_from(left).unwrap_or(usize::MAX));
+        let remaining = file.len.saturating_sub(offset);
+        let len = len.min(usize::try_from(remaining).unwrap_or(usize::MAX));
         let mut buffer = BytesMut::zeroed(len);
-        File::open(data(&self.folder).join(name))?.read_exact_at(&mut buffer, offset)?;
-        self.look(file, offset, &buffer)?;
+        File::open(data_path_of(&self.dir).join(name))?.read_exact_at(&mut buffer, offset)?;
+        self.verify_chunk(file, offset, &buffer)?;
         Ok(buffer.freeze())
     }
 }

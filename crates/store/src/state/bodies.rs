@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::gauge::Gauge;
-use trellis_consensus::{Archive, Bodies, KeptBody, Owed};
+use trellis_consensus::{BodySource, BodyStore, HistorySource, PinnedBody};
 use trellis_queue::Machine;
 use trellis_types::JobId;
 
-use super::archive::StoredArchive;
+use super::context::{StateContext, is_replacing};
 use super::generation::Generation;
-use super::shared::{Shared, is_replacing};
+use super::history::StoredHistory;
 
 /// The newest bodies, in memory beside those of open windows, bounded in bytes: most queues are
 /// short, and what is put is soon reserved. What is older is read from disk.
@@ -20,31 +20,31 @@ use super::shared::{Shared, is_replacing};
 /// Ids only rise, and windows come in order, so that a line of bodies is always sorted.
 pub(super) struct BodyCache {
     bytes_max: usize,
-    line: Mutex<Cached>,
+    entries: Mutex<CacheEntries>,
 }
 
 #[derive(Default)]
-struct Cached {
+struct CacheEntries {
     /// `None`: the job is gone, its place is still there.
     bodies: VecDeque<(JobId, Option<Bytes>)>,
     bytes: usize,
 }
 
 /// What a place costs beside the body.
-const PLACE_BYTES: usize = 64;
+const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 impl BodyCache {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
-            line: Mutex::default(),
+            entries: Mutex::default(),
         }
     }
 
     pub(super) fn get(&self, job: JobId) -> Option<Bytes> {
-        let line = self.line.lock();
-        let place = line.place(job)?;
-        line.bodies[place].1.clone()
+        let entries = self.entries.lock();
+        let position = entries.position(job)?;
+        entries.bodies[position].1.clone()
     }
 
     /// Takes the bodies of new jobs, in the order of their ids.
@@ -52,47 +52,48 @@ impl BodyCache {
     /// Each is copied: as it came it is a part of an entry of the log, all of which would stay in
     /// memory with it.
     pub(super) fn extend(&self, bodies: &[(JobId, Bytes)]) {
-        let mut line = self.line.lock();
+        let mut entries = self.entries.lock();
         for (job, body) in bodies {
-            if body.len() + PLACE_BYTES > self.bytes_max {
+            if body.len() + ENTRY_OVERHEAD_BYTES > self.bytes_max {
                 continue;
             }
             // A state that was replaced may have begun again; ids of jobs that are gone.
-            if line.bodies.back().is_some_and(|(last, _)| last >= job) {
-                *line = Cached::default();
+            if entries.bodies.back().is_some_and(|(last, _)| last >= job) {
+                *entries = CacheEntries::default();
             }
-            line.bytes += body.len() + PLACE_BYTES;
-            line.bodies
+            entries.bytes += body.len() + ENTRY_OVERHEAD_BYTES;
+            entries
+                .bodies
                 .push_back((*job, Some(Bytes::copy_from_slice(body))));
         }
-        while line.bytes > self.bytes_max
-            && let Some((_, body)) = line.bodies.pop_front()
+        while entries.bytes > self.bytes_max
+            && let Some((_, body)) = entries.bodies.pop_front()
         {
-            line.bytes -= body.map_or(0, |body| body.len()) + PLACE_BYTES;
+            entries.bytes -= body.map_or(0, |body| body.len()) + ENTRY_OVERHEAD_BYTES;
         }
     }
 
     pub(super) fn remove(&self, job: JobId) {
-        let mut line = self.line.lock();
-        if let Some(place) = line.place(job)
-            && let Some(body) = line.bodies[place].1.take()
+        let mut entries = self.entries.lock();
+        if let Some(position) = entries.position(job)
+            && let Some(body) = entries.bodies[position].1.take()
         {
-            line.bytes -= body.len();
+            entries.bytes -= body.len();
         }
     }
 }
 
-impl Cached {
-    fn place(&self, job: JobId) -> Option<usize> {
+impl CacheEntries {
+    fn position(&self, job: JobId) -> Option<usize> {
         self.bodies.binary_search_by_key(&job, |(job, _)| *job).ok()
     }
 }
 
 /// How often each body on disk is owed to a connection: its row stays until that is 0.
 #[derive(Default)]
-pub(super) struct OwedCounts(Mutex<HashMap<JobId, u32>>);
+pub(super) struct PinCounts(Mutex<HashMap<JobId, u32>>);
 
-impl OwedCounts {
+impl PinCounts {
     fn add(&self, job: JobId) {
         *self.0.lock().entry(job).or_default() += 1;
     }
@@ -107,67 +108,67 @@ impl OwedCounts {
         }
     }
 
-    pub(super) fn is_owed(&self, job: JobId) -> bool {
+    pub(super) fn is_pinned(&self, job: JobId) -> bool {
         self.0.lock().contains_key(&job)
     }
 }
 
 /// Cached bodies up to this length are kept by those who are owed them: that is less work than
 /// keeping their rows.
-const PINNED_BYTES_MAX: usize = 4 * 1024;
+const MEMORY_PIN_BYTES_MAX: usize = 4 * 1024;
 
 /// Hands out owed bodies.
-pub(super) struct MirrorBodies {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct RocksBodies {
+    pub(super) context: Arc<StateContext>,
 }
 
-impl Bodies for MirrorBodies {
-    fn archive(&self, machine: &Machine) -> Box<dyn Archive> {
-        Box::new(StoredArchive::of(&self.shared, machine))
+impl BodyStore for RocksBodies {
+    fn history(&self, machine: &Machine) -> Box<dyn HistorySource> {
+        Box::new(StoredHistory::new(&self.context, machine))
     }
 
-    fn owe(&self, job: JobId, bytes: u32) -> Owed {
+    fn pin_body(&self, job: JobId, bytes: u32) -> PinnedBody {
         if bytes == 0 {
-            return Owed::at_hand(Bytes::new());
+            return PinnedBody::from_bytes(Bytes::new());
         }
-        let metrics = &self.shared.metrics;
-        metrics.owed_bytes.inc_by(i64::from(bytes));
-        let counted = Counted {
+        let metrics = &self.context.metrics;
+        metrics.pinned_bytes.inc_by(i64::from(bytes));
+        let gauge_guard = GaugeGuard {
             bytes,
-            gauge: metrics.owed_bytes.clone(),
+            gauge: metrics.pinned_bytes.clone(),
         };
         // Before anything is looked at: what an install does behind it shows.
-        let turn = self.shared.turn.load(Ordering::SeqCst);
-        let waiting = self.shared.body_of_window(job);
-        let cached = match waiting {
+        let install_phase = self.context.install_phase.load(Ordering::SeqCst);
+        let unwritten = self.context.unwritten_body(job);
+        let cached = match unwritten {
             Some(_) => None,
-            None => self.shared.cache.get(job),
+            None => self.context.cache.get(job),
         };
-        if waiting.is_some() || cached.is_some() {
+        if unwritten.is_some() || cached.is_some() {
             metrics.body_hits.inc();
         }
         // What is cached is on disk as well: a long body must not stay in memory behind its time
         // there because a client does not read.
-        let cached = cached.filter(|body| body.len() <= PINNED_BYTES_MAX);
-        match waiting.or(cached) {
-            Some(body) => Owed::kept(
+        let cached = cached.filter(|body| body.len() <= MEMORY_PIN_BYTES_MAX);
+        match unwritten.or(cached) {
+            Some(body) => PinnedBody::from_source(
                 bytes,
-                InMemory {
+                MemoryPin {
                     body,
-                    _counted: counted,
+                    _gauge_guard: gauge_guard,
                 },
             ),
             None => {
-                self.shared.owed.add(job);
-                Owed::kept(
+                self.context.pins.add(job);
+                PinnedBody::from_source(
                     bytes,
-                    OnDisk {
+                    DiskPin {
                         job,
-                        shared: self.shared.clone(),
-                        generation: self.shared.generation(),
-                        turn,
-                        read: RwLock::new(None),
-                        counted,
+                        context: self.context.clone(),
+                        generation: self.context.generation(),
+                        install_phase,
+                        loaded_body: RwLock::new(None),
+                        gauge_guard,
                     },
                 )
             }
@@ -176,24 +177,24 @@ impl Bodies for MirrorBodies {
 }
 
 /// Takes its bytes off the gauge when it is dropped.
-struct Counted {
+struct GaugeGuard {
     bytes: u32,
     gauge: Gauge,
 }
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.gauge.dec_by(i64::from(self.bytes));
     }
 }
 
-struct InMemory {
+struct MemoryPin {
     body: Bytes,
-    _counted: Counted,
+    _gauge_guard: GaugeGuard,
 }
 
-impl KeptBody for InMemory {
-    fn ready(&self) -> Option<Bytes> {
+impl BodySource for MemoryPin {
+    fn in_memory(&self) -> Option<Bytes> {
         Some(self.body.clone())
     }
 
@@ -202,44 +203,45 @@ impl KeptBody for InMemory {
     }
 }
 
-struct OnDisk {
+struct DiskPin {
     job: JobId,
-    shared: Arc<Shared>,
+    context: Arc<StateContext>,
     /// The state that owes it; a snapshot may replace that meanwhile.
     generation: Arc<Generation>,
     /// [`Shared::turn`] when it was owed.
-    turn: u64,
-    read: RwLock<Option<Bytes>>,
-    counted: Counted,
+    install_phase: u64,
+    loaded_body: RwLock<Option<Bytes>>,
+    gauge_guard: GaugeGuard,
 }
 
-impl OnDisk {
+impl DiskPin {
     /// Whether a snapshot took the state's place while this was owed, or shortly before. Then the
     /// machine that named the body and the generation it is looked for in may be of two states:
     /// that it is not there is nobody's damage.
     fn was_replaced(&self) -> bool {
-        is_replacing(self.turn) || self.shared.turn.load(Ordering::SeqCst) != self.turn
+        is_replacing(self.install_phase)
+            || self.context.install_phase.load(Ordering::SeqCst) != self.install_phase
     }
 }
 
-impl KeptBody for OnDisk {
-    fn ready(&self) -> Option<Bytes> {
-        let read = self.read.read().clone();
-        read.or_else(|| self.shared.cache.get(self.job))
+impl BodySource for DiskPin {
+    fn in_memory(&self) -> Option<Bytes> {
+        let loaded = self.loaded_body.read().clone();
+        loaded.or_else(|| self.context.cache.get(self.job))
     }
 
-    fn is_held(&self) -> bool {
-        self.read.read().is_some()
+    fn holds_memory(&self) -> bool {
+        self.loaded_body.read().is_some()
     }
 
     fn read(&self) -> io::Result<Bytes> {
-        if let Some(body) = self.ready() {
+        if let Some(body) = self.in_memory() {
             return Ok(body);
         }
-        self.shared.metrics.body_reads.inc();
-        let found = self.generation.body(self.job);
-        if let Ok(found) = &found
-            && found.as_ref().map(Bytes::len) != Some(self.counted.bytes as usize)
+        self.context.metrics.body_reads.inc();
+        let stored = self.generation.body(self.job);
+        if let Ok(stored) = &stored
+            && stored.as_ref().map(Bytes::len) != Some(self.gauge_guard.bytes as usize)
             && self.was_replaced()
         {
             return Err(io::Error::other(format!(
@@ -247,31 +249,37 @@ impl KeptBody for OnDisk {
                 self.job
             )));
         }
-        let body = found.and_then(|body| match body {
-            Some(body) if body.len() == self.counted.bytes as usize => Ok(body),
-            Some(body) => Err(missing(self.job, format_args!("{} bytes long", body.len()))),
-            None => Err(missing(self.job, format_args!("missing"))),
+        let body = stored.and_then(|body| match body {
+            Some(body) if body.len() == self.gauge_guard.bytes as usize => Ok(body),
+            Some(body) => Err(bad_body_error(
+                self.job,
+                format_args!("{} bytes long", body.len()),
+            )),
+            None => Err(bad_body_error(self.job, format_args!("missing"))),
         });
         match body {
             Ok(body) => {
-                *self.read.write() = Some(body.clone());
+                *self.loaded_body.write() = Some(body.clone());
                 Ok(body)
             }
-            Err(error) => Err(self.shared.failure.because("cannot read the state", &error)),
+            Err(error) => Err(self
+                .context
+                .failure
+                .stop_on_error("cannot read the state", &error)),
         }
     }
 }
 
-impl Drop for OnDisk {
+impl Drop for DiskPin {
     fn drop(&mut self) {
-        self.shared.owed.remove(self.job);
+        self.context.pins.remove(self.job);
     }
 }
 
-fn missing(job: JobId, how: std::fmt::Arguments<'_>) -> io::Error {
+fn bad_body_error(job: JobId, problem: std::fmt::Arguments<'_>) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("the body of job {job} is {how}"),
+        format!("the body of job {job} is {problem}"),
     )
 }
 
@@ -285,8 +293,8 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_bodies_make_room_for_new_ones() {
-        let cache = BodyCache::new(10 * (PLACE_BYTES + 5));
+    fn the_oldest_bodies_are_evicted_first() {
+        let cache = BodyCache::new(10 * (ENTRY_OVERHEAD_BYTES + 5));
         cache.extend(&bodies(1..8, "first"));
         cache.extend(&bodies(8..14, "later"));
         assert_eq!(cache.get(JobId(3)), None);
@@ -295,15 +303,15 @@ mod tests {
     }
 
     #[test]
-    fn jobs_that_are_gone_leave_no_bytes_and_their_places_are_bounded_too() {
-        let cache = BodyCache::new(10 * (PLACE_BYTES + 5));
+    fn removed_bodies_free_their_bytes_and_their_empty_entries_are_bounded() {
+        let cache = BodyCache::new(10 * (ENTRY_OVERHEAD_BYTES + 5));
         for id in 1..1_000 {
             cache.extend(&bodies(id..id + 1, "short"));
             cache.remove(JobId(id));
         }
-        let line = cache.line.lock();
-        assert!(line.bodies.len() <= 10 * (PLACE_BYTES + 5) / PLACE_BYTES);
-        assert_eq!(line.bytes, line.bodies.len() * PLACE_BYTES);
+        let entries = cache.entries.lock();
+        assert!(entries.bodies.len() <= 10 * (ENTRY_OVERHEAD_BYTES + 5) / ENTRY_OVERHEAD_BYTES);
+        assert_eq!(entries.bytes, entries.bodies.len() * ENTRY_OVERHEAD_BYTES);
     }
 
     /// As it came it is a part of an entry of many jobs, which would stay in memory with it.
@@ -312,12 +320,15 @@ mod tests {
         let entry = Bytes::from(vec![7; 100_000]);
         let cache = BodyCache::new(1_000);
         cache.extend(&[(JobId(1), entry.slice(10..20))]);
-        assert!(entry.is_unique(), "only this story holds the entry");
+        assert!(
+            entry.is_unique(),
+            "the cache holds no reference to the entry"
+        );
         assert_eq!(cache.get(JobId(1)).map(|body| body.len()), Some(10));
     }
 
     #[test]
-    fn a_state_that_begins_again_begins_with_an_empty_cache() {
+    fn a_job_id_that_does_not_increase_clears_the_cache() {
         let cache = BodyCache::new(1_000);
         cache.extend(&bodies(5..8, "old"));
         cache.extend(&bodies(6..7, "new"));

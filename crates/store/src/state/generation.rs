@@ -11,56 +11,56 @@ use rocksdb::{
     BoundColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, IteratorMode, Options, WriteBatch,
     WriteOptions,
 };
-use trellis_consensus::{Loaded, Membership, Position};
+use trellis_consensus::{LoadedState, Membership, Position};
 use trellis_queue::{Key, Row};
-use trellis_rpc::queue::decode_row;
+use trellis_rpc::codec::decode_row;
 use trellis_types::{
     JobId,
     seeded::{Bug, planted},
 };
 
-use super::body_files::BodyFiles;
-use super::families::{
-    APPLIED, ARCHIVE, BODIES, DIGEST, FAMILIES, MACHINE, MEMBERSHIP, META, ORPHAN, WAITS,
-    archive_options, family_options, orphan, place_of,
+use super::blob_gc::BlobStats;
+use super::dirty_set::PersistedIds;
+use super::loading::{load_state, read_position};
+use super::read_view::ReadView;
+use super::schema::{
+    APPLIED_KEY, BLOCKED_RESERVES_CF, BODIES_CF, DIGEST_KEY, FAMILIES, HISTORY_CF, MEMBERSHIP_KEY,
+    META_CF, META_ROW_KEY, ORPHAN_PREFIX, family_options, history_options, locate_row, orphan_key,
 };
-use super::front::Known;
-use super::loading::{load_of, position_of};
-use super::moment::Moment;
-use super::window::Window;
+use super::window::WriteWindow;
 use crate::codec;
 use crate::free_space::free_space;
-use crate::journal;
 use crate::options::StateOptions;
-use crate::rocks::{self, Troubles};
+use crate::rocks::{self, BackgroundError};
+use crate::rocksdb_manifest;
 
 /// Tables and blob files that the state keeps open. While a snapshot is installed there are two
 /// states, and all of them have to do with what clients leave (1,024 descriptors).
-const OPEN_FILES: i32 = 384;
+const OPEN_FILES_MAX: i32 = 384;
 
 /// One RocksDB instance with a state in it. Installing a snapshot makes a new one; the old one's
 /// files go when the last reader has let go of it.
 pub(crate) struct Generation {
     pub(super) db: DB,
-    pub(super) archive_options: Options,
+    pub(super) history_options: Options,
     /// Held to flush, and exclusively to add a family. RocksDB chooses the families of a flush before it stops writes,
     /// so it could otherwise make a window durable without its history.
-    pub(super) family_list: RwLock<()>,
-    troubles: Troubles,
+    pub(super) family_list_lock: RwLock<()>,
+    background_error: BackgroundError,
     number: u64,
     /// The share of files with bodies that compactions rewrite, as RocksDB was told.
-    rewritten: Mutex<String>,
+    gc_age_cutoff: Mutex<String>,
     // Dropped after the instance, in this order.
-    remains: Remains,
+    dir_guard: DirGuard,
 }
 
 /// Removes the folder, if nobody wants it any more.
-struct Remains {
+struct DirGuard {
     path: PathBuf,
     obsolete: AtomicBool,
 }
 
-impl Drop for Remains {
+impl Drop for DirGuard {
     fn drop(&mut self) {
         if self.obsolete.load(Ordering::Relaxed)
             && let Err(error) = fs::remove_dir_all(&self.path)
@@ -78,46 +78,46 @@ impl Generation {
     ///
     /// `InvalidData` if the files are damaged; else what the disk said.
     pub(crate) fn open(path: &Path, number: u64, options: &StateOptions) -> io::Result<Self> {
-        journal::check(path)?;
-        let is_there = path.join("CURRENT").exists();
-        if !is_there && (number > 1 || has_tables(path)?) {
-            return Err(codec::invalid(format!(
+        rocksdb_manifest::check_and_repair(path)?;
+        let exists = path.join("CURRENT").exists();
+        if !exists && (number > 1 || has_tables(path)?) {
+            return Err(codec::invalid_data(format!(
                 "generation {number} or its CURRENT file is missing"
             )));
         }
-        let (mut instance, troubles) = rocks::instance_options();
-        instance.create_if_missing(!is_there);
-        instance.set_max_background_jobs(3);
-        instance.set_max_open_files(OPEN_FILES);
+        let (mut db_options, background_error) = rocks::instance_options();
+        db_options.create_if_missing(!exists);
+        db_options.set_max_background_jobs(3);
+        db_options.set_max_open_files(OPEN_FILES_MAX);
         // The write-ahead log is off, so a flush of one family alone would leave a state that
         // never was.
-        instance.set_atomic_flush(true);
+        db_options.set_atomic_flush(true);
         let mut families = family_options(options);
-        let archive_options = archive_options(options);
-        if is_there {
-            let names = DB::list_cf(&instance, path).map_err(rocks::open_error)?;
-            if names.iter().any(|name| name == ARCHIVE) {
+        let history_options = history_options(options);
+        if exists {
+            let names = DB::list_cf(&db_options, path).map_err(rocks::open_error)?;
+            if names.iter().any(|name| name == HISTORY_CF) {
                 families.push(ColumnFamilyDescriptor::new(
-                    ARCHIVE,
-                    archive_options.clone(),
+                    HISTORY_CF,
+                    history_options.clone(),
                 ));
             }
         }
-        let db = DB::open_cf_descriptors(&instance, path, families).map_err(rocks::open_error)?;
+        let db = DB::open_cf_descriptors(&db_options, path, families).map_err(rocks::open_error)?;
         let generation = Self {
             db,
-            archive_options,
-            family_list: RwLock::default(),
-            troubles,
+            history_options,
+            family_list_lock: RwLock::default(),
+            background_error,
             number,
-            rewritten: Mutex::new("0".to_owned()),
-            remains: Remains {
+            gc_age_cutoff: Mutex::new("0".to_owned()),
+            dir_guard: DirGuard {
                 path: path.to_owned(),
                 obsolete: AtomicBool::new(false),
             },
         };
-        generation.drop_orphans()?;
-        generation.drop_early_segments()?;
+        generation.delete_orphaned_bodies()?;
+        generation.delete_segments_ahead_of_state()?;
         Ok(generation)
     }
 
@@ -127,12 +127,12 @@ impl Generation {
 
     /// The folder goes as soon as nobody reads in it any more.
     pub(crate) fn retire(&self) {
-        self.remains.obsolete.store(true, Ordering::Relaxed);
+        self.dir_guard.obsolete.store(true, Ordering::Relaxed);
     }
 
     /// Which entry the state is at, and the membership then.
     pub(crate) fn position(&self) -> io::Result<(Option<Position>, Membership)> {
-        position_of(&self.db)
+        read_position(&self.db)
     }
 
     /// What windows need not delete because it was never here.
@@ -140,24 +140,27 @@ impl Generation {
     /// # Errors
     ///
     /// As [`Generation::load`].
-    pub(super) fn known(&self) -> io::Result<Known> {
-        let mut known = Known::default();
-        let meta = &rocks::family(&self.db, META)?;
-        if let Some(row) = self.db.get_cf(meta, MACHINE).map_err(rocks::io_error)?
-            && let Row::Meta(row) = decode_row(&row).map_err(codec::invalid)?
+    pub(super) fn persisted_ids(&self) -> io::Result<PersistedIds> {
+        let mut ids = PersistedIds::default();
+        let meta = &rocks::family(&self.db, META_CF)?;
+        if let Some(row) = self
+            .db
+            .get_cf(meta, META_ROW_KEY)
+            .map_err(rocks::io_error)?
+            && let Row::Meta(row) = decode_row(&row).map_err(codec::invalid_data)?
         {
-            known.next_tube = row.next_tube;
-            known.next_job = row.next_job;
-            known.next_sequence = row.next_sequence;
+            ids.next_tube = row.next_tube;
+            ids.next_job = row.next_job;
+            ids.next_sequence = row.next_sequence;
         }
-        let waits = &rocks::family(&self.db, WAITS)?;
-        for item in self.db.iterator_cf(waits, IteratorMode::Start) {
+        let blocked_reserves = &rocks::family(&self.db, BLOCKED_RESERVES_CF)?;
+        for item in self.db.iterator_cf(blocked_reserves, IteratorMode::Start) {
             let (_, row) = item.map_err(rocks::io_error)?;
-            if let Row::Wait(row) = decode_row(&row).map_err(codec::invalid)? {
-                known.waits.insert(row.session);
+            if let Row::BlockedReserve(row) = decode_row(&row).map_err(codec::invalid_data)? {
+                ids.blocked_reserves.insert(row.session);
             }
         }
-        Ok(known)
+        Ok(ids)
     }
 
     /// Reads everything but the bodies, about 1 µs a job.
@@ -165,8 +168,8 @@ impl Generation {
     /// # Errors
     ///
     /// `InvalidData` if it is no state; else what the disk said.
-    pub(crate) fn load(&self) -> io::Result<Loaded> {
-        load_of(&self.db)
+    pub(crate) fn load(&self) -> io::Result<LoadedState> {
+        load_state(&self.db)
     }
 
     /// Writes a window as one batch. It is durable with the next flush.
@@ -174,57 +177,57 @@ impl Generation {
     /// # Errors
     ///
     /// What the disk said.
-    pub(crate) fn write(&self, window: &Window) -> io::Result<()> {
+    pub(crate) fn write(&self, window: &WriteWindow) -> io::Result<()> {
         self.write_records(&window.records)?;
-        let meta = &rocks::family(&self.db, META)?;
-        let bodies = &rocks::family(&self.db, BODIES)?;
+        let meta = &rocks::family(&self.db, META_CF)?;
+        let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let mut batch = WriteBatch::with_capacity_bytes(window.bytes);
         // In the order of the keys the disk finds one beside the other.
         let mut rows: Vec<_> = window.rows.iter().collect();
         rows.sort_unstable_by_key(|(key, _)| *key);
         // Looked up once for the rows of one family, which stand together.
-        let mut family = (META, meta.clone());
+        let mut family = (META_CF, meta.clone());
         for (key, row) in rows {
-            let (its, name) = place_of(*key);
-            if family.0 != its {
-                family = (its, rocks::family(&self.db, its)?);
+            let (family_name, db_key) = locate_row(*key);
+            if family.0 != family_name {
+                family = (family_name, rocks::family(&self.db, family_name)?);
             }
             let family = &family.1;
             match row {
-                Some(row) => batch.put_cf(family, name, &window.text[row.clone()]),
-                None => batch.delete_cf(family, name),
+                Some(row) => batch.put_cf(family, db_key, &window.encoded_rows[row.clone()]),
+                None => batch.delete_cf(family, db_key),
             }
-            if let (Key::Segment(number), None) = (key, row) {
+            if let (Key::HistorySegment(number), None) = (key, row) {
                 self.delete_segment(*number, &mut batch);
             }
         }
         for (job, body) in &window.bodies {
             batch.put_cf(bodies, job.0.to_be_bytes(), body);
         }
-        for job in &window.dropped {
+        for job in &window.deleted_bodies {
             batch.delete_cf(bodies, job.0.to_be_bytes());
         }
-        for job in &window.orphaned {
-            batch.put_cf(meta, orphan(*job), b"");
+        for job in &window.new_orphans {
+            batch.put_cf(meta, orphan_key(*job), b"");
         }
-        for job in &window.settled {
-            batch.delete_cf(meta, orphan(*job));
+        for job in &window.deleted_orphans {
+            batch.delete_cf(meta, orphan_key(*job));
         }
         if planted(Bug::AppliedIndexNotAtomic) {
             let rows = std::mem::take(&mut batch);
             self.db
-                .write_opt(rows, &unlogged())
+                .write_opt(rows, &without_wal())
                 .map_err(rocks::io_error)?;
         }
-        batch.put_cf(meta, APPLIED, codec::encode_position(window.applied));
-        batch.put_cf(meta, DIGEST, window.digest.to_be_bytes());
+        batch.put_cf(meta, APPLIED_KEY, codec::encode_position(window.applied));
+        batch.put_cf(meta, DIGEST_KEY, window.digest.to_be_bytes());
         batch.put_cf(
             meta,
-            MEMBERSHIP,
+            MEMBERSHIP_KEY,
             codec::encode_membership(&window.membership),
         );
         self.db
-            .write_opt(batch, &unlogged())
+            .write_opt(batch, &without_wal())
             .map_err(rocks::io_error)
     }
 
@@ -234,62 +237,62 @@ impl Generation {
     ///
     /// What the disk said, now or in the background before.
     pub(crate) fn flush(&self) -> io::Result<()> {
-        let _list = self.family_list.read();
+        let _family_list = self.family_list_lock.read();
         let families: Vec<_> = self.families().collect();
-        let mut how = FlushOptions::default();
-        how.set_wait(true);
+        let mut options = FlushOptions::default();
+        options.set_wait(true);
         self.db
-            .flush_cfs_opt(&families.iter().collect::<Vec<_>>(), &how)
+            .flush_cfs_opt(&families.iter().collect::<Vec<_>>(), &options)
             .map_err(rocks::io_error)?;
-        self.collect_bodies()?;
-        self.health()
+        self.update_blob_gc()?;
+        self.check_health()
     }
 
     fn families(&self) -> impl Iterator<Item = Arc<BoundColumnFamily<'_>>> {
-        let names = FAMILIES.into_iter().chain([ARCHIVE]);
+        let names = FAMILIES.into_iter().chain([HISTORY_CF]);
         names.filter_map(|name| self.db.cf_handle(name))
     }
 
     /// Tells compactions how many of the oldest files with bodies they may rewrite to get rid of dead ones.
-    fn collect_bodies(&self) -> io::Result<()> {
-        let bodies = &rocks::family(&self.db, BODIES)?;
-        let look = |property: &str| {
+    fn update_blob_gc(&self) -> io::Result<()> {
+        let bodies = &rocks::family(&self.db, BODIES_CF)?;
+        let read_property = |property: &str| {
             let value = self.db.property_int_value_cf(bodies, property);
             value
                 .map(Option::unwrap_or_default)
                 .map_err(rocks::io_error)
         };
-        let seen = BodyFiles {
-            files: look("rocksdb.num-blob-files")?,
-            bytes: look("rocksdb.live-blob-file-size")?,
-            dead: look("rocksdb.live-blob-file-garbage-size")?,
-            free: free_space(&self.remains.path)?.free,
+        let stats = BlobStats {
+            files: read_property("rocksdb.num-blob-files")?,
+            bytes: read_property("rocksdb.live-blob-file-size")?,
+            garbage_bytes: read_property("rocksdb.live-blob-file-garbage-size")?,
+            free_bytes: free_space(&self.dir_guard.path)?.free,
         };
-        let share = seen.to_rewrite();
-        let mut known = self.rewritten.lock();
-        if *known != share {
-            let option = ("blob_garbage_collection_age_cutoff", &*share);
+        let cutoff = stats.gc_age_cutoff();
+        let mut current = self.gc_age_cutoff.lock();
+        if *current != cutoff {
+            let option = ("blob_garbage_collection_age_cutoff", &*cutoff);
             self.db
                 .set_options_cf(bodies, &[option])
                 .map_err(rocks::io_error)?;
-            *known = share;
+            *current = cutoff;
         }
         Ok(())
     }
 
     /// `Err` if a flush or compaction failed behind our back.
-    pub(crate) fn health(&self) -> io::Result<()> {
-        rocks::health(&self.db, &self.troubles)
+    pub(crate) fn check_health(&self) -> io::Result<()> {
+        rocks::check_health(&self.db, &self.background_error)
     }
 
     /// The state as it is now, whatever is written meanwhile.
-    pub(super) fn moment(&self) -> Moment<'_> {
-        Moment::of(&self.db)
+    pub(super) fn read_view(&self) -> ReadView<'_> {
+        ReadView::new(&self.db)
     }
 
     /// The body of `job`, if it is there.
     pub(crate) fn body(&self, job: JobId) -> io::Result<Option<Bytes>> {
-        let bodies = &rocks::family(&self.db, BODIES)?;
+        let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let found = self.db.get_cf(bodies, job.0.to_be_bytes());
         Ok(found.map_err(rocks::io_error)?.map(Bytes::from))
     }
@@ -297,7 +300,7 @@ impl Generation {
     /// Hard links of all files into the new folder `path`, consistent and durable, with all that
     /// was written before.
     pub(crate) fn checkpoint(&self, path: &Path) -> io::Result<()> {
-        let _list = self.family_list.read();
+        let _family_list = self.family_list_lock.read();
         Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(path))
             .map_err(rocks::io_error)
@@ -305,30 +308,30 @@ impl Generation {
 
     /// Bytes on disk and in memtables, about.
     pub(crate) fn bytes(&self) -> u64 {
-        self.sum_of(&[
+        self.sum_properties(&[
             "rocksdb.live-sst-files-size",
             "rocksdb.live-blob-file-size",
             "rocksdb.cur-size-all-mem-tables",
         ])
     }
 
-    fn sum_of(&self, properties: &[&str]) -> u64 {
-        let of = |family| -> u64 {
+    fn sum_properties(&self, properties: &[&str]) -> u64 {
+        let family_sum = |family| -> u64 {
             let value = |name: &&str| self.db.property_int_value_cf(&family, *name).ok()?;
             properties.iter().filter_map(value).sum()
         };
-        self.families().map(of).sum()
+        self.families().map(family_sum).sum()
     }
 
     /// Bytes of the tables on disk: what compactions copy.
     pub(crate) fn table_bytes(&self) -> u64 {
-        self.sum_of(&["rocksdb.total-sst-files-size"])
+        self.sum_properties(&["rocksdb.total-sst-files-size"])
     }
 
     /// Gives room of deleted rows back: for a disk that is nearly full.
     pub(crate) fn compact(&self) -> io::Result<()> {
-        self.collect_bodies()?;
-        let _list = self.family_list.read();
+        self.update_blob_gc()?;
+        let _family_list = self.family_list_lock.read();
         for family in self.families() {
             self.db
                 .compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
@@ -338,21 +341,21 @@ impl Generation {
 
     /// As a newer version does.
     #[cfg(test)]
-    pub(crate) fn put_in_default(&self, name: &[u8], row: &[u8]) {
-        self.db.put_opt(name, row, &unlogged()).unwrap();
+    pub(crate) fn put_in_default_family(&self, name: &[u8], row: &[u8]) {
+        self.db.put_opt(name, row, &without_wal()).unwrap();
     }
 
     /// Bodies that were owed when the process ended, and whose job was gone.
-    fn drop_orphans(&self) -> io::Result<()> {
-        let meta = &rocks::family(&self.db, META)?;
-        let bodies = &rocks::family(&self.db, BODIES)?;
+    fn delete_orphaned_bodies(&self) -> io::Result<()> {
+        let meta = &rocks::family(&self.db, META_CF)?;
+        let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let mut batch = WriteBatch::default();
         for item in self.db.iterator_cf(
             meta,
-            IteratorMode::From(ORPHAN, rocksdb::Direction::Forward),
+            IteratorMode::From(ORPHAN_PREFIX, rocksdb::Direction::Forward),
         ) {
             let (key, _) = item.map_err(rocks::io_error)?;
-            let Some(job) = key.strip_prefix(ORPHAN) else {
+            let Some(job) = key.strip_prefix(ORPHAN_PREFIX) else {
                 break;
             };
             batch.delete_cf(bodies, job);
@@ -362,16 +365,16 @@ impl Generation {
             return Ok(());
         }
         self.db
-            .write_opt(batch, &unlogged())
+            .write_opt(batch, &without_wal())
             .map_err(rocks::io_error)
     }
 }
 
 /// Without a write-ahead log: durable with the next flush.
-pub(super) fn unlogged() -> WriteOptions {
-    let mut how = WriteOptions::default();
-    how.disable_wal(true);
-    how
+pub(super) fn without_wal() -> WriteOptions {
+    let mut options = WriteOptions::default();
+    options.disable_wal(true);
+    options
 }
 
 /// Whether there is anything in `path` that a state has written once.

@@ -4,16 +4,18 @@ use std::io;
 use std::path::Path;
 
 use rocksdb::{DB, IteratorMode, ReadOptions};
-use trellis_consensus::{Loaded, Membership, Position, TooNew};
+use trellis_consensus::{LoadedState, Membership, Position, UnsupportedLevelError};
 use trellis_queue::{Machine, Row};
-use trellis_rpc::queue::decode_row;
+use trellis_rpc::codec::decode_row;
 
-use super::families::{APPLIED, DIGEST, FAMILIES, MACHINE, MEMBERSHIP, META, ROW_FAMILIES};
+use super::schema::{
+    APPLIED_KEY, DIGEST_KEY, FAMILIES, MEMBERSHIP_KEY, META_CF, META_ROW_KEY, ROW_FAMILIES,
+};
 use crate::codec;
 use crate::rocks;
 
 /// And those of one that is only looked through.
-const OPEN_FILES_TO_READ: i32 = 64;
+const READ_ONLY_OPEN_FILES_MAX: i32 = 64;
 
 /// Reads the state in the folder `path` as a node that starts with it would, without changing
 /// anything there. Bodies are not read.
@@ -21,16 +23,19 @@ const OPEN_FILES_TO_READ: i32 = 64;
 /// # Errors
 ///
 /// `InvalidData` if that is no state; else what the disk said.
-pub(crate) fn look_through(path: &Path) -> io::Result<()> {
-    load_of(&open_to_read(path)?).map(drop)
+pub(crate) fn verify_state(path: &Path) -> io::Result<()> {
+    load_state(&open_read_only(path)?).map(drop)
 }
 
 /// As [`look_through`], with a look at the process at its end.
 #[cfg(test)]
-pub(crate) fn look_through_and<T>(path: &Path, look: impl FnOnce() -> T) -> io::Result<T> {
-    let db = open_to_read(path)?;
-    load_of(&db)?;
-    Ok(look())
+pub(crate) fn verify_state_and_inspect<T>(
+    path: &Path,
+    inspect: impl FnOnce() -> T,
+) -> io::Result<T> {
+    let db = open_read_only(path)?;
+    load_state(&db)?;
+    Ok(inspect())
 }
 
 /// Which entry the state in the folder `path` is at, without changing anything there.
@@ -38,83 +43,83 @@ pub(crate) fn look_through_and<T>(path: &Path, look: impl FnOnce() -> T) -> io::
 /// # Errors
 ///
 /// `InvalidData` if that is no state or it has no position; else what the disk said.
-pub(crate) fn position_in(path: &Path) -> io::Result<(Position, Membership)> {
-    let (applied, membership) = position_of(&open_to_read(path)?)?;
-    let applied = applied.ok_or_else(|| codec::invalid("the state has no log position"))?;
+pub(crate) fn read_position_at(path: &Path) -> io::Result<(Position, Membership)> {
+    let (applied, membership) = read_position(&open_read_only(path)?)?;
+    let applied = applied.ok_or_else(|| codec::invalid_data("the state has no log position"))?;
     Ok((applied, membership))
 }
 
-fn open_to_read(path: &Path) -> io::Result<DB> {
-    let (mut instance, _) = rocks::instance_options();
+fn open_read_only(path: &Path) -> io::Result<DB> {
+    let (mut db_options, _) = rocks::instance_options();
     // Else all tables are opened at once, and a large state has more than a process may open.
-    instance.set_max_open_files(OPEN_FILES_TO_READ);
-    DB::open_cf_for_read_only(&instance, path, FAMILIES, false).map_err(rocks::open_error)
+    db_options.set_max_open_files(READ_ONLY_OPEN_FILES_MAX);
+    DB::open_cf_for_read_only(&db_options, path, FAMILIES, false).map_err(rocks::open_error)
 }
 
-pub(super) fn load_of(db: &DB) -> io::Result<Loaded> {
-    let (applied, membership) = position_of(db)?;
+pub(super) fn load_state(db: &DB) -> io::Result<LoadedState> {
+    let (applied, membership) = read_position(db)?;
     if applied.is_none() {
-        return Ok(Loaded {
+        return Ok(LoadedState {
             machine: Machine::new(),
             applied,
             membership,
         });
     }
     let mut rows: Vec<io::Result<Row>> = Vec::new();
-    let meta = &rocks::family(db, META)?;
-    if let Some(row) = db.get_cf(meta, MACHINE).map_err(rocks::io_error)? {
-        let row = decode_row(&row).map_err(codec::invalid)?;
+    let meta = &rocks::family(db, META_CF)?;
+    if let Some(row) = db.get_cf(meta, META_ROW_KEY).map_err(rocks::io_error)? {
+        let row = decode_row(&row).map_err(codec::invalid_data)?;
         // Of a newer level the digest would be another one, and look like damage.
         if let Row::Meta(meta) = &row {
-            TooNew::check(meta.feature_level)?;
+            UnsupportedLevelError::check(meta.feature_level)?;
         }
         rows.push(Ok(row));
     }
     let mut families = Vec::new();
     for name in ROW_FAMILIES {
         let family = &rocks::family(db, name)?;
-        let mut how = ReadOptions::default();
-        how.fill_cache(false);
-        families.push(db.iterator_cf_opt(family, how, IteratorMode::Start));
+        let mut read_options = ReadOptions::default();
+        read_options.fill_cache(false);
+        families.push(db.iterator_cf_opt(family, read_options, IteratorMode::Start));
     }
     let rows = rows
         .into_iter()
         .chain(families.into_iter().flatten().map(|item| {
             let (_, row) = item.map_err(rocks::io_error)?;
-            decode_row(&row).map_err(codec::invalid)
+            decode_row(&row).map_err(codec::invalid_data)
         }));
     // The machine takes rows, not errors: the first error ends them and is looked at after.
-    let mut failed = None;
+    let mut first_error = None;
     let machine =
-        Machine::load(rows.map_while(|row| row.map_err(|error| failed = Some(error)).ok()));
-    if let Some(error) = failed {
+        Machine::load(rows.map_while(|row| row.map_err(|error| first_error = Some(error)).ok()));
+    if let Some(error) = first_error {
         return Err(error);
     }
-    let machine = machine.map_err(|bad| codec::invalid(bad.0))?;
+    let machine = machine.map_err(|load_error| codec::invalid_data(load_error.0))?;
     // One that an older version wrote has none.
-    if let Some(digest) = db.get_cf(meta, DIGEST).map_err(rocks::io_error)?
+    if let Some(digest) = db.get_cf(meta, DIGEST_KEY).map_err(rocks::io_error)?
         && digest != machine.digest().to_be_bytes()
     {
-        return Err(codec::invalid(format!(
+        return Err(codec::invalid_data(format!(
             "the state's digest is {:016x}, which differs from the stored digest",
             machine.digest()
         )));
     }
-    Ok(Loaded {
+    Ok(LoadedState {
         machine,
         applied,
         membership,
     })
 }
 
-pub(super) fn position_of(db: &DB) -> io::Result<(Option<Position>, Membership)> {
-    let meta = &rocks::family(db, META)?;
+pub(super) fn read_position(db: &DB) -> io::Result<(Option<Position>, Membership)> {
+    let meta = &rocks::family(db, META_CF)?;
     let get = |name: &[u8]| db.get_cf(meta, name).map_err(rocks::io_error);
-    let applied = match get(APPLIED)? {
+    let applied = match get(APPLIED_KEY)? {
         Some(value) => Some(codec::decode_position(&value)?),
         None => None,
     };
-    let membership = match get(MEMBERSHIP)? {
+    let membership = match get(MEMBERSHIP_KEY)? {
         Some(value) => codec::decode_membership(&value)?,
         None => Membership::default(),
     };

@@ -4,27 +4,27 @@
 //! write-ahead log; what it needs is that every state that can be found on disk is exactly that of
 //! one applied index. Source: design 10.1 and 10.9.
 
-mod archive;
+mod backup;
+mod blob_gc;
 mod bodies;
-mod body_files;
-mod families;
-mod front;
+mod context;
+mod current_file;
+mod dirty_set;
 mod generation;
+mod history;
 mod loading;
-mod mirror;
-mod moment;
-mod pointer;
-mod saving;
-mod shared;
+mod read_view;
+mod schema;
+mod store;
 mod window;
 mod writer;
 
-pub use mirror::StateMirror;
-pub use saving::{BackupOrigin, Frozen};
+pub use backup::{BackupMetadata, BackupPoint};
+pub use store::RocksStateStore;
 
+pub(crate) use current_file::CurrentFile;
 pub(crate) use generation::Generation;
 #[cfg(test)]
-pub(crate) use loading::look_through_and;
-pub(crate) use loading::{look_through, position_in};
-pub(crate) use pointer::Pointer;
-pub(crate) use window::Window;
+pub(crate) use loading::verify_state_and_inspect;
+pub(crate) use loading::{read_position_at, verify_state};
+pub(crate) use window::WriteWindow;

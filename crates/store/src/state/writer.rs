@@ -6,34 +6,37 @@ use std::time::Instant;
 
 use trellis_types::seeded::{Bug, planted};
 
+use super::context::StateContext;
 use super::generation::Generation;
-use super::shared::Shared;
 
 /// How far those who write behind apply stand back behind those who answer clients; apply waits for
 /// them only when two windows are full.
-const BEHIND_NICE: i32 = 5;
+const WRITER_NICE: i32 = 5;
 
 /// The two threads of one generation: one writes closed windows, the other makes them durable.
 /// Two, so that a flush of half a second does not hold up the windows.
-pub(super) struct Threads {
-    shared: Arc<Shared>,
+pub(super) struct StateThreads {
+    context: Arc<StateContext>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Threads {
-    pub(super) fn start(shared: &Arc<Shared>, generation: &Arc<Generation>) -> io::Result<Self> {
+impl StateThreads {
+    pub(super) fn start(
+        context: &Arc<StateContext>,
+        generation: &Arc<Generation>,
+    ) -> io::Result<Self> {
         let mut started = Self {
-            shared: shared.clone(),
+            context: context.clone(),
             stop: Arc::default(),
             threads: Vec::new(),
         };
-        for (name, work) in [
-            ("state-writer", write_windows as fn(&Work)),
-            ("state-flusher", flush_when_wanted),
+        for (name, run) in [
+            ("state-writer", write_windows as fn(&ThreadContext)),
+            ("state-flusher", flush_on_request),
         ] {
-            let work_on = Work {
-                shared: shared.clone(),
+            let thread_context = ThreadContext {
+                context: context.clone(),
                 generation: generation.clone(),
                 stop: started.stop.clone(),
             };
@@ -41,8 +44,8 @@ impl Threads {
                 .name(name.into())
                 .spawn(move || {
                     // Where it may not be lowered the work is done all the same.
-                    let _ = rustix::process::nice(BEHIND_NICE);
-                    work(&work_on);
+                    let _ = rustix::process::nice(WRITER_NICE);
+                    run(&thread_context);
                 })?;
             started.threads.push(thread);
         }
@@ -51,11 +54,11 @@ impl Threads {
 }
 
 /// What is being written is finished; what waits is not begun.
-impl Drop for Threads {
+impl Drop for StateThreads {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
-        self.shared.gate.wake();
-        self.shared.wake();
+        self.context.watermarks.wake();
+        self.context.wake();
         for thread in self.threads.drain(..) {
             // A panic there was reported by the panic itself.
             let _ = thread.join();
@@ -63,50 +66,55 @@ impl Drop for Threads {
     }
 }
 
-struct Work {
-    shared: Arc<Shared>,
+struct ThreadContext {
+    context: Arc<StateContext>,
     generation: Arc<Generation>,
     stop: Arc<AtomicBool>,
 }
 
-impl Work {
-    fn is_over(&self) -> bool {
-        self.stop.load(Ordering::SeqCst) || self.shared.failure.happened()
+impl ThreadContext {
+    fn should_stop(&self) -> bool {
+        self.stop.load(Ordering::SeqCst) || self.context.failure.has_failed()
     }
 }
 
-fn write_windows(work: &Work) {
-    let shared = &work.shared;
-    while let Some(window) = shared.next_window(|| work.is_over()) {
+fn write_windows(thread: &ThreadContext) {
+    let context = &thread.context;
+    while let Some(window) = context.next_window(|| thread.should_stop()) {
         // Design 10.2: a state ahead of its own log could not be caught up with after a power cut.
-        let flushed = || {
-            let gate = &shared.gate;
-            gate.wait_flushed(window.applied.index, || work.is_over())
+        let wait_for_log = || {
+            let watermarks = &context.watermarks;
+            watermarks.wait_synced(window.applied.index, || thread.should_stop())
         };
-        if !planted(Bug::StateAheadOfLog) && !flushed() {
+        if !planted(Bug::StateAheadOfLog) && !wait_for_log() {
             return;
         }
-        let began = Instant::now();
-        let written = work
+        let started_at = Instant::now();
+        let result = thread
             .generation
             .write(&window)
-            .and_then(|()| work.generation.health());
-        if let Err(error) = written {
-            shared.failure.because("cannot write the state", &error);
+            .and_then(|()| thread.generation.check_health());
+        if let Err(error) = result {
+            context
+                .failure
+                .stop_on_error("cannot write the state", &error);
             return;
         }
-        shared
+        context
             .metrics
             .window_seconds
-            .observe(began.elapsed().as_secs_f64());
-        shared.window_written(&window);
+            .observe(started_at.elapsed().as_secs_f64());
+        context.on_window_written(&window);
     }
 }
 
-fn flush_when_wanted(work: &Work) {
-    while work.shared.wait_flush_wanted(|| work.is_over()) {
+fn flush_on_request(thread: &ThreadContext) {
+    while thread
+        .context
+        .wait_for_flush_request(|| thread.should_stop())
+    {
         // The failure is known to everybody who waits.
-        if work.shared.flush(&work.generation).is_err() {
+        if thread.context.flush(&thread.generation).is_err() {
             return;
         }
     }

@@ -67,11 +67,11 @@ pub(crate) fn command() -> Command {
 
 /// The examples of the command at `path`, such as `trellis queues send`.
 pub(crate) fn examples(path: &str) -> Vec<&'static str> {
-    let runs_it = |line: &&str| {
+    let runs_command = |line: &&str| {
         line.strip_prefix(path)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     };
-    EXAMPLES.lines().filter(runs_it).collect()
+    EXAMPLES.lines().filter(runs_command).collect()
 }
 
 fn with_examples(command: Command, path: &str) -> Command {
@@ -122,7 +122,9 @@ mod tests {
     #[test]
     fn every_visible_command_is_in_exactly_one_group() {
         let command = command();
-        let visible = command.get_subcommands().filter(|it| !it.is_hide_set());
+        let visible = command
+            .get_subcommands()
+            .filter(|child| !child.is_hide_set());
         let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
         let mut grouped: Vec<&str> = GROUPS
             .iter()
@@ -156,17 +158,17 @@ mod tests {
             while let Some((name, inner)) = matches.subcommand() {
                 (command, matches) = (command.find_subcommand(name).expect(name), inner);
             }
-            let shown = command.get_after_help().expect(line).to_string();
-            assert!(shown.contains(line), "{line}");
+            let help = command.get_after_help().expect(line).to_string();
+            assert!(help.contains(line), "{line}");
         }
     }
 
     #[test]
     fn every_command_with_a_required_argument_has_an_example() {
         fn check(command: &Command) {
-            let needs_one = command.get_arguments().any(clap::Arg::is_required_set);
+            let needs_example = command.get_arguments().any(clap::Arg::is_required_set);
             assert!(
-                !needs_one || command.is_hide_set() || command.get_after_help().is_some(),
+                !needs_example || command.is_hide_set() || command.get_after_help().is_some(),
                 "add `{}` to examples.txt",
                 command.get_name()
             );
@@ -182,8 +184,8 @@ mod tests {
             ("trellis status --api=node:11303", "in --addr"),
         ] {
             let error = command().try_get_matches_from(line.split(' '));
-            let shown = explain_port(error.expect_err(line)).to_string();
-            assert!(shown.contains(tip), "{shown}");
+            let message = explain_port(error.expect_err(line)).to_string();
+            assert!(message.contains(tip), "{message}");
         }
     }
 }

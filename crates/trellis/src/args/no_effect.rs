@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use trellis_api::{Operation as _, routes::ShowStats};
 use trellis_testkit::{
-    admin::{ask, get, status},
-    process::{Cluster, temporary_folder, trellis_binary, without_settings},
+    admin::{get, http_request, status},
+    process::{Cluster, clean_command, temporary_dir, trellis_binary},
 };
 
 use super::Cli;
@@ -159,38 +159,41 @@ fn commands(parent: &Command, prefix: &str) -> Vec<(String, Command)> {
 }
 
 /// A line with each argument that can be added to it, alone and with `--yes` and `--json`.
-fn forms(line: &str, command: &Command) -> BTreeSet<String> {
+fn variants(line: &str, command: &Command) -> BTreeSet<String> {
     let added = command
         .get_arguments()
         .map(|arg| format!("{line} {}", sample(arg)));
-    let forms = added
+    let lines = added
         .chain([line.to_owned()])
-        .flat_map(|form| [format!("{form} --yes --json"), form]);
-    forms
-        .filter(|form| Cli::try_parse_from(iter::once("trellis").chain(form.split(' '))).is_ok())
+        .flat_map(|variant| [format!("{variant} --yes --json"), variant]);
+    lines
+        .filter(|variant| {
+            Cli::try_parse_from(iter::once("trellis").chain(variant.split(' '))).is_ok()
+        })
         .collect()
 }
 
 /// A node with every kind of object, an empty node, and a working directory.
-struct Scene {
+struct Fixture {
     binary: PathBuf,
     nodes: [Cluster; 2],
     directory: TempDir,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let binary = trellis_binary().expect("the binary was built");
         let node = || {
-            Cluster::start_in(&binary, 1, &[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")]).expect("a node")
+            Cluster::start_with_env(&binary, 1, &[("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")])
+                .expect("a node")
         };
-        let scene = Self {
+        let fixture = Self {
             nodes: [node(), node()],
             binary,
-            directory: temporary_folder().expect("a directory"),
+            directory: temporary_dir().expect("a directory"),
         };
         let write = |name: &str, text: &str| {
-            fs::write(scene.directory.path().join(name), text).expect("a file")
+            fs::write(fixture.directory.path().join(name), text).expect("a file")
         };
         write(
             "input",
@@ -217,8 +220,8 @@ impl Scene {
         ] {
             write(&format!("{name}.toml"), &format!("{queue} 'a'\n{last}"));
         }
-        let token = ask(
-            scene.nodes[0].api_address(0),
+        let token = http_request(
+            fixture.nodes[0].api_address(0),
             "POST",
             "/v1/tokens",
             r#"{"name": "test", "rights": ["admin:*"]}"#,
@@ -241,10 +244,10 @@ impl Scene {
             "export backup --binlog log",
             "queues delete gone",
         ] {
-            let output = scene.run(line);
+            let output = fixture.run(line);
             assert!(output.status.success(), "{line}: {output:?}");
         }
-        scene
+        fixture
     }
 
     fn run(&self, line: &str) -> Output {
@@ -259,7 +262,7 @@ impl Scene {
             .replace("$NODE", &node.address(0).to_string())
             .replace("$OTHER", &other.address(0).to_string());
         let input = fs::File::open(self.directory.path().join("input")).expect("the input");
-        without_settings(&self.binary)
+        clean_command(&self.binary)
             .args(line.split(' '))
             .envs([("TRELLIS_API", api), ("TRELLIS_ADDR", admin)])
             .current_dir(&self.directory)
@@ -298,7 +301,9 @@ impl Scene {
             .map(|file| {
                 (
                     file.path(),
-                    file.metadata().and_then(|it| it.modified()).ok(),
+                    file.metadata()
+                        .and_then(|metadata| metadata.modified())
+                        .ok(),
                 )
             });
         json!([
@@ -312,9 +317,9 @@ impl Scene {
 }
 
 #[test]
-fn no_form_of_a_dry_run_changes_anything() {
-    let scene = Scene::new();
-    let before = scene.state();
+fn no_variant_of_a_dry_run_changes_anything() {
+    let fixture = Fixture::new();
+    let before = fixture.state();
     for (name, command) in commands(&Cli::command(), "") {
         if command
             .get_arguments()
@@ -326,19 +331,19 @@ fn no_form_of_a_dry_run_changes_anything() {
         let lines = CHANGES
             .iter()
             .filter(|line| line.starts_with(&format!("{name} ")));
-        for form in lines.flat_map(|line| forms(&format!("{line} --dry-run"), &command)) {
-            let output = scene.run(&form);
-            assert_eq!(scene.state(), before, "{form}");
+        for variant in lines.flat_map(|line| variants(&format!("{line} --dry-run"), &command)) {
+            let output = fixture.run(&variant);
+            assert_eq!(fixture.state(), before, "{variant}");
             if !output.status.success() {
                 // An added argument may contradict its line. It then has to succeed with another line.
-                assert!(!form.ends_with("--dry-run"), "{form}: {output:?}");
+                assert!(!variant.ends_with("--dry-run"), "{variant}: {output:?}");
                 continue;
             }
-            let given = command
+            let matches = command
                 .clone()
-                .get_matches_from(form[name.len()..].split(' '));
+                .get_matches_from(variant[name.len()..].split(' '));
             untried.retain(|id| {
-                given.value_source(id.as_str()) != Some(clap::parser::ValueSource::CommandLine)
+                matches.value_source(id.as_str()) != Some(clap::parser::ValueSource::CommandLine)
             });
         }
         assert!(
@@ -349,9 +354,9 @@ fn no_form_of_a_dry_run_changes_anything() {
 }
 
 #[test]
-fn no_form_of_a_refused_command_changes_anything() {
-    let scene = Scene::new();
-    let before = scene.state();
+fn no_variant_of_a_refused_command_changes_anything() {
+    let fixture = Fixture::new();
+    let before = fixture.state();
     for (name, command) in commands(&Cli::command(), "") {
         let lines: Vec<_> = REFUSALS
             .iter()
@@ -359,19 +364,19 @@ fn no_form_of_a_refused_command_changes_anything() {
             .collect();
         let is_exempt = [READ_ONLY, EXEMPT]
             .iter()
-            .any(|list| list.split(", ").any(|it| it == name));
+            .any(|list| list.split(", ").any(|listed| listed == name));
         assert_eq!(
             lines.is_empty(),
             is_exempt,
             "`{name}` belongs in one of REFUSALS, READ_ONLY and EXEMPT"
         );
         for (line, cause) in lines {
-            let error = String::from_utf8_lossy(&scene.run(line).stderr).into_owned();
+            let error = String::from_utf8_lossy(&fixture.run(line).stderr).into_owned();
             assert!(error.contains(cause), "{line}: {error}");
-            for form in forms(line, &command) {
-                let output = scene.run(&form);
-                assert!(!output.status.success(), "{form}: {output:?}");
-                assert_eq!(scene.state(), before, "{form}");
+            for variant in variants(line, &command) {
+                let output = fixture.run(&variant);
+                assert!(!output.status.success(), "{variant}: {output:?}");
+                assert_eq!(fixture.state(), before, "{variant}");
             }
         }
     }

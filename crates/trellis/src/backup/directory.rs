@@ -8,47 +8,52 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use trellis_cli::output::{aligned, print};
-use trellis_rpc::pb::BackupHead;
-use trellis_store::{BackupReader, BadBackup};
+use trellis_cli::output::{align_columns, print};
+use trellis_rpc::pb::BackupHeader;
+use trellis_store::{BackupError, BackupReader};
 
-use super::{keeping, last_words, text, verified};
+use super::{files, read_trailer, summary, verify_file};
 use crate::exit::{Exit, Failure};
 
 /// A backup file and its header.
-struct Entry {
+struct BackupEntry {
     path: PathBuf,
-    head: Result<BackupHead, BadBackup>,
+    header: Result<BackupHeader, BackupError>,
 }
 
 /// The backups in `directory`, newest first. They are ordered by the time in their headers, because copying a file can
 /// change its name and modification time. Files with an unreadable header come first, since they may be the newest.
-fn entries(directory: &Path) -> Result<Vec<Entry>, Failure> {
-    let failed = |error: io::Error| {
+fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
+    let to_failure = |error: io::Error| {
         let message = format!("cannot read directory {}: {error}", directory.display());
         Failure::new(Exit::Disk, message)
     };
     let mut entries = Vec::new();
-    for item in fs::read_dir(directory).map_err(failed)? {
-        let path = item.map_err(failed)?.path();
+    for item in fs::read_dir(directory).map_err(to_failure)? {
+        let path = item.map_err(to_failure)?.path();
         let has_suffix = |suffix: &str| path.to_string_lossy().ends_with(suffix);
-        if !path.is_file() || has_suffix(keeping::PART) {
+        if !path.is_file() || has_suffix(files::PARTIAL_SUFFIX) {
             continue;
         }
-        let head = File::open(&path)
-            .map_err(BadBackup::Read)
+        let header = File::open(&path)
+            .map_err(BackupError::Read)
             .and_then(BackupReader::open)
-            .map(|reader| reader.head().clone());
+            .map(|reader| reader.header().clone());
         let is_unrelated = matches!(
-            head,
-            Err(BadBackup::NotOurs | BadBackup::Read(_) | BadBackup::Cut { at: 0, .. })
+            header,
+            Err(BackupError::NotABackup
+                | BackupError::Read(_)
+                | BackupError::Truncated { length: 0, .. })
         );
-        if !is_unrelated || has_suffix(keeping::NAMED.1) {
-            entries.push(Entry { path, head });
+        if !is_unrelated || has_suffix(files::NAME_AFFIXES.1) {
+            entries.push(BackupEntry { path, header });
         }
     }
     entries.sort_by_cached_key(|entry| {
-        let written = entry.head.as_ref().map_or(u64::MAX, |head| head.written);
+        let written = entry
+            .header
+            .as_ref()
+            .map_or(u64::MAX, |header| header.written_at_ms);
         Reverse((written, entry.path.clone()))
     });
     Ok(entries)
@@ -80,7 +85,9 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
     if !is_directory(path) {
         return Ok(path.to_owned());
     }
-    with_latest(path, |file| verified(file, true).map(|_| file.to_owned()))
+    with_latest(path, |file| {
+        verify_file(file, true).map(|_| file.to_owned())
+    })
 }
 
 fn is_directory(path: &Path) -> bool {
@@ -100,33 +107,36 @@ pub(super) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), 
     } else {
         let heading = ["name", "written", "jobs", "bytes", "cluster", "state"].map(str::to_owned);
         let rows = backups.iter().map(|backup| row(backup, verify));
-        print(&aligned(&[vec![heading], rows.collect()].concat()));
+        print(&align_columns(&[vec![heading], rows.collect()].concat()));
     }
     Ok(())
 }
 
 /// The fields of `backup info`, and `error` if the file is unusable.
-fn describe(entry: Entry, verify: bool, is_quiet: bool) -> Value {
+fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> Value {
     let name = entry.path.display().to_string();
-    let facts = entry.head.and_then(|head| {
-        let (end, bytes) = last_words(&entry.path).map_err(BadBackup::Read)?;
-        Ok(text::facts(&name, &head, end.as_ref(), bytes))
+    let report = entry.header.and_then(|header| {
+        let (trailer, bytes) = read_trailer(&entry.path).map_err(BackupError::Read)?;
+        Ok(summary::to_json(&name, &header, trailer.as_ref(), bytes))
     });
-    let (mut facts, error) = match facts {
+    let (mut report, error) = match report {
         Err(error) => (
             json!({ "file": name, "whole": false }),
             Some(error.to_string()),
         ),
-        Ok(facts) if facts["whole"] == false => (facts, Some("is truncated".to_owned())),
-        Ok(facts) if verify => {
-            let failure = verified(&entry.path, is_quiet).err();
+        Ok(report) if report["whole"] == false => (report, Some("is truncated".to_owned())),
+        Ok(report) if verify => {
+            let failure = verify_file(&entry.path, is_quiet).err();
             let prefix = format!("{name} ");
-            (facts, failure.map(|it| it.message.replacen(&prefix, "", 1)))
+            (
+                report,
+                failure.map(|cause| cause.message.replacen(&prefix, "", 1)),
+            )
         }
-        Ok(facts) => (facts, None),
+        Ok(report) => (report, None),
     };
-    facts["error"] = json!(error);
-    facts
+    report["error"] = json!(error);
+    report
 }
 
 fn row(backup: &Value, verify: bool) -> [String; 6] {

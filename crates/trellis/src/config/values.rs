@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_settings_name_tells_its_unit() {
+    fn the_name_of_a_setting_determines_its_unit() {
         for (key, text, number) in [
             ("node_lease_ms", "1.5s", 1_500),
             ("drain_timeout_s", "2min", 120),

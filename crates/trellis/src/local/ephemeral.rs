@@ -16,23 +16,23 @@ use crate::{
 };
 
 /// Blocks of ten ports, below the range that Linux assigns to outgoing connections.
-const BLOCKS: Range<u16> = 1_200..3_190;
+const PORT_BLOCKS: Range<u16> = 1_200..3_190;
 const ATTEMPTS: usize = 100;
 /// The port of each block that no node uses. Holding it keeps other ephemeral clusters out of the block.
 const LOCK_OFFSET: u16 = 9;
 
 /// Reserves the ports, and deletes the directory when it is dropped.
-pub(super) struct Ephemeral {
+pub(super) struct EphemeralResources {
     _locks: Vec<TcpListener>,
     _directory: TempDir,
 }
 
-impl Ephemeral {
+impl EphemeralResources {
     /// Replaces the base port and the data directory in `args`.
     pub(super) fn prepare(args: &mut LocalArgs) -> Result<Self, Failure> {
-        let mut bases = (0..ATTEMPTS).map(|_| rand::random_range(BLOCKS) * 10);
+        let mut bases = (0..ATTEMPTS).map(|_| rand::random_range(PORT_BLOCKS) * 10);
         let (base, locks) = bases
-            .find_map(|base| Some((base, reserve(base, args.nodes * args.groups)?)))
+            .find_map(|base| Some((base, reserve_ports(base, args.nodes * args.groups)?)))
             .ok_or_else(|| Failure::new(Exit::System, "cannot find free ports on 127.0.0.1"))?;
         let directory = TempDir::with_prefix("trellis-").map_err(|error| {
             Failure::new(
@@ -48,7 +48,7 @@ impl Ephemeral {
     }
 }
 
-fn reserve(base: u16, nodes: u16) -> Option<Vec<TcpListener>> {
+fn reserve_ports(base: u16, nodes: u16) -> Option<Vec<TcpListener>> {
     let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
     let locks = (0..nodes).map(|index| {
         let Ports {
@@ -56,7 +56,7 @@ fn reserve(base: u16, nodes: u16) -> Option<Vec<TcpListener>> {
             peers,
             admin,
             api,
-        } = Ports::of(base, index)?;
+        } = Ports::for_node(base, index)?;
         let lock = bind(clients + LOCK_OFFSET)?;
         [clients, peers, admin, api]
             .into_iter()

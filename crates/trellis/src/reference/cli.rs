@@ -80,7 +80,11 @@ fn row(arg: &Arg) -> [String; 2] {
         if !values.is_empty() {
             text += &format!(" Values: {}.", values.join(", "));
         }
-        if let Some(default) = arg.get_default_values().iter().find(|it| !it.is_empty()) {
+        if let Some(default) = arg
+            .get_default_values()
+            .iter()
+            .find(|candidate| !candidate.is_empty())
+        {
             text += &format!(" Default: `{}`.", default.display());
         }
     }

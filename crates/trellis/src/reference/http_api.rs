@@ -100,7 +100,7 @@ fn fields(schema: &Value) -> String {
     let rows: Vec<_> = properties
         .iter()
         .map(|(field, property)| {
-            let is_required = items(&schema["required"]).any(|it| it == field);
+            let is_required = items(&schema["required"]).any(|required| required == field);
             [
                 name(field, is_required),
                 type_of(property),
@@ -118,7 +118,7 @@ fn type_of(schema: &Value) -> String {
     }
     if schema["oneOf"].is_array() {
         let mut types: Vec<String> = items(&schema["oneOf"]).map(type_of).collect();
-        types.sort_by_key(|it| it == "null");
+        types.sort_by_key(|name| name == "null");
         return either(types);
     }
     if schema["enum"].is_array() {
@@ -158,7 +158,7 @@ fn range(schema: &Value, min: &str, max: &str, label: &str) -> String {
 /// utoipa puts the description of an optional reference inside its `oneOf`.
 fn description(value: &Value) -> String {
     let mut candidates = [value].into_iter().chain(items(&value["oneOf"]));
-    let found = candidates.find_map(|it| it["description"].as_str());
+    let found = candidates.find_map(|candidate| candidate["description"].as_str());
     sentence(&one_line(found.unwrap_or_default()))
 }
 

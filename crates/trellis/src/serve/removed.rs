@@ -1,9 +1,9 @@
 //! What becomes of a node that was removed from its cluster and has `rejoin` set.
 
-use trellis_node::{Node, membership::NodeStop};
+use trellis_node::{Node, membership::FatalError};
 use trellis_store::rebuild_at_next_start;
 
-use super::{assemble::told_to_stop, signals::Signals};
+use super::{signals::Signals, startup::wait_for_stop_signal};
 use crate::{
     exit::{Exit, Failure},
     settings::Settings,
@@ -14,25 +14,25 @@ use crate::{
 pub(super) async fn rejoin(
     node: &Node,
     settings: &Settings,
-    stop: &NodeStop,
+    fatal: &FatalError,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    if node.members().has_taken_part() {
-        node.members().drain().await;
+    if node.cluster().has_participated() {
+        node.cluster().drain().await;
         tracing::warn!(
-            %stop,
+            stop = %fatal,
             "this node stays idle until it is stopped; after a restart, it joins as a new member (rejoin)"
         );
-        told_to_stop(signals).await;
-        node.members().stop().await;
+        wait_for_stop_signal(signals).await;
+        node.cluster().stop().await;
         return Ok(());
     }
-    node.members().stop().await;
-    let folder = settings.data_dir.clone();
-    let noted = tokio::task::spawn_blocking(move || {
-        rebuild_at_next_start(&folder, "removed from the cluster")
+    node.cluster().stop().await;
+    let dir = settings.data_dir.clone();
+    let scheduled = tokio::task::spawn_blocking(move || {
+        rebuild_at_next_start(&dir, "removed from the cluster")
     });
-    let evidence = noted
+    let evidence = scheduled
         .await
         .map_err(|error| Failure::new(Exit::Defect, error.to_string()))?
         .map_err(|error| Failure::new(Exit::Disk, error.to_string()))?;

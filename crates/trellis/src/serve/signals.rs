@@ -4,7 +4,7 @@ use crate::exit::{Exit, Failure};
 
 /// What a person or a supervisor tells the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum SignalAction {
     /// SIGTERM, SIGINT, SIGHUP (a closed terminal): stop. The first time in good order, the second time at once.
     Stop,
     /// SIGUSR1: take no puts any more (beanstalkd's drain mode).
@@ -39,12 +39,12 @@ impl Signals {
     }
 
     /// The next one.
-    pub(crate) async fn next(&mut self) -> Told {
+    pub(crate) async fn next(&mut self) -> SignalAction {
         tokio::select! {
-            _ = self.terminate.recv() => Told::Stop,
-            _ = self.interrupt.recv() => Told::Stop,
-            _ = self.hang_up.recv() => Told::Stop,
-            _ = self.refuse_puts.recv() => Told::RefusePuts,
+            _ = self.terminate.recv() => SignalAction::Stop,
+            _ = self.interrupt.recv() => SignalAction::Stop,
+            _ = self.hang_up.recv() => SignalAction::Stop,
+            _ = self.refuse_puts.recv() => SignalAction::RefusePuts,
         }
     }
 }

@@ -7,17 +7,17 @@ use trellis_node::membership::{Disk, Identity};
 use trellis_node::upkeep::DiskSpace;
 use trellis_rpc::ClusterId;
 use trellis_store::{
-    IdentityError, IdentityStore, ListedMember, LogStore, OpenError, Quarantine, StateMirror,
-    free_space, note_members,
+    IdentityError, IdentityStore, ListedMember, LogStore, OpenError, Quarantine, RocksStateStore,
+    free_space, write_member_list,
 };
-use trellis_types::{NodeId, Run};
+use trellis_types::{Epoch, NodeId};
 
 use crate::exit::{Exit, Failure};
 
 /// Who this node is, on its disk.
-pub(super) struct StoredIdentity(pub(super) IdentityStore);
+pub(super) struct DiskIdentity(pub(super) IdentityStore);
 
-impl Identity for StoredIdentity {
+impl Identity for DiskIdentity {
     fn node(&self) -> NodeId {
         self.0.get().node
     }
@@ -30,12 +30,12 @@ impl Identity for StoredIdentity {
         self.0.get().cluster
     }
 
-    fn run(&self) -> Run {
-        self.0.get().run
+    fn epoch(&self) -> Epoch {
+        self.0.get().epoch
     }
 
-    fn next_run(&self) -> io::Result<Run> {
-        self.0.next_run()
+    fn next_epoch(&self) -> io::Result<Epoch> {
+        self.0.next_epoch()
     }
 
     fn bind(&self, cluster: ClusterId) -> io::Result<()> {
@@ -58,41 +58,41 @@ impl Identity for StoredIdentity {
         self.0.set_name(name)
     }
 
-    fn takes_in(&self) -> bool {
-        self.0.get().takes_in
+    fn awaits_initial_members(&self) -> bool {
+        self.0.get().admits_initial_members
     }
 
-    fn set_complete(&self) -> io::Result<()> {
-        self.0.set_complete()
+    fn mark_initial_members_joined(&self) -> io::Result<()> {
+        self.0.stop_admitting_members()
     }
 
-    fn succeeds(&self) -> Option<ClusterId> {
-        self.0.get().succeeds
+    fn replaced_cluster(&self) -> Option<ClusterId> {
+        self.0.get().replaced_cluster
     }
 }
 
 fn to_io(error: IdentityError) -> io::Error {
     match error {
         IdentityError::Io(error) => error,
-        refused => io::Error::other(refused.to_string()),
+        other => io::Error::other(other.to_string()),
     }
 }
 
 /// The volume and what lies on it.
 pub(super) struct Volume {
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) log: LogStore,
-    pub(super) state: Arc<StateMirror>,
+    pub(super) state: Arc<RocksStateStore>,
     /// What a note in the folder said before this start.
-    pub(super) quarantined: Option<String>,
+    pub(super) quarantine_reason: Option<String>,
 }
 
 impl Disk for Volume {
     fn space(&self) -> io::Result<DiskSpace> {
-        let space = free_space(&self.folder)?;
+        let space = free_space(&self.dir)?;
         Ok(DiskSpace {
             // What is taken in and not yet written has its room already.
-            free: space.free.saturating_sub(self.state.still_to_write()),
+            free: space.free.saturating_sub(self.state.pending_disk_bytes()),
             total: space.total,
         })
     }
@@ -109,8 +109,8 @@ impl Disk for Volume {
         self.state.bytes()
     }
 
-    fn oldest_write(&self) -> Option<Duration> {
-        self.log.write_outstanding()
+    fn oldest_write_age(&self) -> Option<Duration> {
+        self.log.stalled_for()
     }
 
     fn compact(&self) -> io::Result<()> {
@@ -118,27 +118,27 @@ impl Disk for Volume {
         self.log.compact()
     }
 
-    fn quarantine(&self, why: &str) -> io::Result<()> {
-        Quarantine::differs(why).write(&self.folder)
+    fn quarantine(&self, reason: &str) -> io::Result<()> {
+        Quarantine::diverged(reason).write(&self.dir)
     }
 
-    fn quarantined(&self) -> Option<String> {
-        self.quarantined.clone()
+    fn quarantine_reason(&self) -> Option<String> {
+        self.quarantine_reason.clone()
     }
 
-    fn note_members(&self, membership: &Membership, own: NodeId) -> io::Result<()> {
+    fn write_member_list(&self, membership: &Membership, local_id: NodeId) -> io::Result<()> {
         let members = membership.members.values().map(|member| ListedMember {
             name: member.name.clone(),
             address: member.address.clone(),
             voter: membership.is_voter(member.id),
-            here: member.id == own,
+            is_local: member.id == local_id,
         });
-        note_members(&self.folder, &members.collect::<Vec<_>>())
+        write_member_list(&self.dir, &members.collect::<Vec<_>>())
     }
 }
 
 /// Why the data folder can't be used, for person and supervisor.
-pub(crate) fn refused(error: OpenError) -> Failure {
+pub(crate) fn open_failure(error: OpenError) -> Failure {
     let is_full = matches!(&error, OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull);
     let exit = match &error {
         // Another start may find room.
@@ -147,36 +147,36 @@ pub(crate) fn refused(error: OpenError) -> Failure {
         OpenError::NewerFormat { .. }
         | OpenError::OlderFormat { .. }
         | OpenError::NoFormat { .. }
-        | OpenError::NotOurs { .. }
-        | OpenError::HalfRestored { .. } => Exit::Incompatible,
-        OpenError::NoNode { .. } | OpenError::HoldsNode { .. } => Exit::Failed,
+        | OpenError::ForeignFiles { .. }
+        | OpenError::IncompleteRestore { .. } => Exit::Incompatible,
+        OpenError::NoNode { .. } | OpenError::ContainsNode { .. } => Exit::Failed,
         OpenError::LogDamaged { .. } | OpenError::StateDamaged { .. } => Exit::Damaged,
         _ => Exit::Disk,
     };
-    let mut why = error.to_string();
+    let mut message = error.to_string();
     if exit == Exit::Damaged {
-        why.push_str(
+        message.push_str(
             "; this node is quarantined: `trellis rebuild` moves the data aside and copies it from the other nodes \
              (docs/errors/quarantined.md)",
         );
     }
     if let Some(source) = std::error::Error::source(&error) {
-        why = format!("{why}: {source}");
+        message = format!("{message}: {source}");
     }
     if is_full {
-        why.push_str("; free some disk space and restart this node");
+        message.push_str("; free some disk space and restart this node");
     }
     if let OpenError::Io { source, .. } = &error
         && source.kind() == io::ErrorKind::PermissionDenied
     {
         let user = nix::unistd::geteuid();
-        why.push_str(&format!(
+        message.push_str(&format!(
             "; this process runs as user {}, who must own the directory and all its files",
             match nix::unistd::User::from_uid(user) {
-                Ok(Some(known)) => known.name,
+                Ok(Some(account)) => account.name,
                 _ => user.to_string(),
             }
         ));
     }
-    Failure::new(exit, why)
+    Failure::new(exit, message)
 }

@@ -9,19 +9,19 @@ use trellis_types::{Seconds, limits};
 
 use super::{
     Listen,
-    checks::{address, quoted, same, within},
+    checks::{in_range, overlaps, quoted, resolve_address},
 };
-use crate::config::{API_LISTEN, Config, Mistake};
+use crate::config::{Config, ConfigError, DEFAULT_API_LISTEN};
 
 /// The HTTP API of this node.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Api {
+pub(crate) struct ApiPortSettings {
     /// Its address.
     pub address: SocketAddr,
     /// Nobody asked for this address: if it is taken, the node goes on without the API.
     pub is_default: bool,
     /// Who needs a token.
-    pub asks: TokenPolicy,
+    pub token_policy: TokenPolicy,
     /// Names by which browsers may reach it.
     pub hosts: Vec<String>,
     /// What a million operations cost.
@@ -30,41 +30,41 @@ pub(crate) struct Api {
     pub sqs: SqsSettings,
 }
 
-impl Api {
+impl ApiPortSettings {
     /// `None` if there is to be no API.
     pub(super) fn check(
         config: &Config,
         listen: &[Listen],
         others: [SocketAddr; 2],
-    ) -> Result<Option<Self>, Mistake> {
+    ) -> Result<Option<Self>, ConfigError> {
         if config.api_listen == "off" {
             return Ok(None);
         }
-        let address = address("api_listen", &config.api_listen)?;
-        let is_default = config.api_listen == API_LISTEN;
-        if let Some(other) = clients(listen)
+        let address = resolve_address("api_listen", &config.api_listen)?;
+        let is_default = config.api_listen == DEFAULT_API_LISTEN;
+        if let Some(other) = client_addresses(listen)
             .chain(others)
-            .find(|other| same(*other, address))
+            .find(|other| overlaps(*other, address))
         {
-            let allowed = format!(
+            let expected = format!(
                 "off, or an address other than {other}, which this node already listens on"
             );
             return match is_default {
                 true => Ok(None),
-                false => Err(Mistake::new("api_listen", address, allowed)),
+                false => Err(ConfigError::new("api_listen", address, expected)),
             };
         }
-        let asks = match config.api_auth.as_str() {
+        let token_policy = match config.api_auth.as_str() {
             "" if !address.ip().is_loopback() => {
-                let allowed = "remote or all to require tokens, or none to give full access to anyone who can reach api_listen";
-                return Err(Mistake::new("api_auth", "empty", allowed));
+                let expected = "remote or all to require tokens, or none to give full access to anyone who can reach api_listen";
+                return Err(ConfigError::new("api_auth", "empty", expected));
             }
             "" | "none" => TokenPolicy::Nobody,
             "remote" => TokenPolicy::Remote,
             "all" => TokenPolicy::All,
             other => {
-                let allowed = "none, remote or all";
-                return Err(Mistake::new("api_auth", quoted(other), allowed));
+                let expected = "none, remote or all";
+                return Err(ConfigError::new("api_auth", quoted(other), expected));
             }
         };
         let price_per_million = match config.price_per_million.trim() {
@@ -74,20 +74,20 @@ impl Api {
                     .parse()
                     .ok()
                     .filter(|price| (0.0..1e12).contains(price));
-                let wrong = || {
-                    Mistake::new(
+                let invalid = || {
+                    ConfigError::new(
                         "price_per_million",
                         quoted(text),
                         "a number, with a decimal point and no separators, such as 0.40",
                     )
                 };
-                Some(price.ok_or_else(wrong)?)
+                Some(price.ok_or_else(invalid)?)
             }
         };
         Ok(Some(Self {
             address,
             is_default,
-            asks,
+            token_policy,
             hosts: config.api_hosts.clone(),
             price_per_million,
             sqs: check_sqs(config)?,
@@ -95,18 +95,22 @@ impl Api {
     }
 }
 
-fn check_sqs(config: &Config) -> Result<SqsSettings, Mistake> {
+fn check_sqs(config: &Config) -> Result<SqsSettings, ConfigError> {
     let (region, account) = (config.sqs_region.clone(), config.sqs_account.clone());
     let is_region = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     if !(1..=64).contains(&region.len()) || !region.bytes().all(is_region) {
-        return Err(Mistake::new(
+        return Err(ConfigError::new(
             "sqs_region",
             quoted(&region),
             "letters, digits and hyphens, such as us-east-1",
         ));
     }
     if account.len() != 12 || !account.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(Mistake::new("sqs_account", quoted(&account), "12 digits"));
+        return Err(ConfigError::new(
+            "sqs_account",
+            quoted(&account),
+            "12 digits",
+        ));
     }
     let url = config.api_url.trim_end_matches('/');
     let host = url
@@ -114,7 +118,7 @@ fn check_sqs(config: &Config) -> Result<SqsSettings, Mistake> {
         .or_else(|| url.strip_prefix("http://"));
     let is_host = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
     if !url.is_empty() && !host.is_some_and(|host| host.bytes().all(is_host)) {
-        return Err(Mistake::new(
+        return Err(ConfigError::new(
             "api_url",
             quoted(url),
             "a URL without a path, such as https://queues.example.com",
@@ -129,7 +133,7 @@ fn check_sqs(config: &Config) -> Result<SqsSettings, Mistake> {
 
 /// The port for clients of Adf.QueueServer.
 #[derive(Clone, Debug)]
-pub(crate) struct Adf {
+pub(crate) struct AdfPortSettings {
     /// Its address.
     pub address: SocketAddr,
     /// Names by which browsers may reach it.
@@ -138,29 +142,29 @@ pub(crate) struct Adf {
     pub pulls: AdfSettings,
 }
 
-impl Adf {
+impl AdfPortSettings {
     /// `None` if there is to be none.
     pub(super) fn check(
         config: &Config,
         listen: &[Listen],
         others: impl IntoIterator<Item = SocketAddr>,
-    ) -> Result<Option<Self>, Mistake> {
+    ) -> Result<Option<Self>, ConfigError> {
         if config.adf_listen == "off" {
             return Ok(None);
         }
-        let address = address("adf_listen", &config.adf_listen)?;
-        if let Some(other) = clients(listen)
+        let address = resolve_address("adf_listen", &config.adf_listen)?;
+        if let Some(other) = client_addresses(listen)
             .chain(others)
-            .find(|other| same(*other, address))
+            .find(|other| overlaps(*other, address))
         {
-            let allowed = format!(
+            let expected = format!(
                 "off, or an address other than {other}, which this node already listens on"
             );
-            return Err(Mistake::new("adf_listen", address, allowed));
+            return Err(ConfigError::new("adf_listen", address, expected));
         }
-        let wait = within("adf_wait_s", config.adf_wait_s, 0, 60)?;
-        let most = limits::LEASE_SECONDS_MAX.into();
-        let timeout = within("adf_timeout_s", config.adf_timeout_s, 1, most)?;
+        let wait = in_range("adf_wait_s", config.adf_wait_s, 0, 60)?;
+        let timeout_max = limits::LEASE_SECONDS_MAX.into();
+        let timeout = in_range("adf_timeout_s", config.adf_timeout_s, 1, timeout_max)?;
         Ok(Some(Self {
             address,
             hosts: config.api_hosts.clone(),
@@ -172,7 +176,7 @@ impl Adf {
     }
 }
 
-fn clients(listen: &[Listen]) -> impl Iterator<Item = SocketAddr> {
+fn client_addresses(listen: &[Listen]) -> impl Iterator<Item = SocketAddr> {
     listen.iter().filter_map(|listen| match listen {
         Listen::Tcp(address) | Listen::Tls(address) => Some(*address),
         Listen::Unix(_) => None,

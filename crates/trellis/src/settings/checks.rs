@@ -7,27 +7,28 @@ use std::{
 };
 
 use super::Listen;
-use crate::config::Mistake;
+use crate::config::ConfigError;
 
 /// Whether two listeners would want the same address.
-pub(super) fn same(one: SocketAddr, other: SocketAddr) -> bool {
-    let ips = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
-    one.port() != 0 && one.port() == other.port() && ips
+pub(super) fn overlaps(first: SocketAddr, second: SocketAddr) -> bool {
+    let ips_overlap =
+        first.ip() == second.ip() || first.ip().is_unspecified() || second.ip().is_unspecified();
+    first.port() != 0 && first.port() == second.port() && ips_overlap
 }
 
 /// Clients, peers and the admin interface each need an address of their own.
-pub(super) fn differ(
+pub(super) fn check_distinct(
     listen: &[Listen],
     peers: SocketAddr,
     admin: SocketAddr,
-) -> Result<(), Mistake> {
+) -> Result<(), ConfigError> {
     for clients in listen {
         let (Listen::Tcp(clients) | Listen::Tls(clients)) = *clients else {
             continue;
         };
         for (key, other) in [("peer_listen", peers), ("admin_listen", admin)] {
-            if same(clients, other) {
-                return Err(Mistake::new(
+            if overlaps(clients, other) {
+                return Err(ConfigError::new(
                     key,
                     other,
                     format!("an address other than the client address {clients}"),
@@ -35,44 +36,44 @@ pub(super) fn differ(
             }
         }
     }
-    if same(peers, admin) {
-        let allowed = format!("an address other than {peers}, which is peer_listen");
-        return Err(Mistake::new("admin_listen", admin, allowed));
+    if overlaps(peers, admin) {
+        let expected = format!("an address other than {peers}, which is peer_listen");
+        return Err(ConfigError::new("admin_listen", admin, expected));
     }
     Ok(())
 }
 
 /// A tracing filter. One that names a target without a level is refused: it shows nothing else, and
 /// most likely a level was meant.
-pub(super) fn check_filter(filter: &str) -> Result<(), Mistake> {
+pub(super) fn check_filter(filter: &str) -> Result<(), ConfigError> {
     const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
-    let mistake = |found: String| {
-        let allowed = "error, warn, info, debug, trace, off, or a tracing filter such as \
+    let invalid = |found: String| {
+        let expected = "error, warn, info, debug, trace, off, or a tracing filter such as \
                        info,trellis_node=debug";
-        Err(Mistake::new("log", found, allowed))
+        Err(ConfigError::new("log", found, expected))
     };
     for part in filter.split(',').map(str::trim) {
         let is_level = LEVELS.iter().any(|level| part.eq_ignore_ascii_case(level));
         if !is_level && !part.contains('=') {
-            return mistake(quoted(filter));
+            return invalid(quoted(filter));
         }
     }
     match tracing_subscriber::EnvFilter::try_new(filter) {
         Ok(_) => Ok(()),
-        Err(error) => mistake(format!("{} ({error})", quoted(filter))),
+        Err(error) => invalid(format!("{} ({error})", quoted(filter))),
     }
 }
 
-pub(super) fn check_user(user: &str) -> Result<(), Mistake> {
+pub(super) fn check_user(user: &str) -> Result<(), ConfigError> {
     if user.is_empty() {
         return Ok(());
     }
     match nix::unistd::User::from_name(user) {
         Ok(Some(_)) => Ok(()),
-        Ok(None) => Err(Mistake::new("user", quoted(user), "an existing user")),
+        Ok(None) => Err(ConfigError::new("user", quoted(user), "an existing user")),
         Err(error) => {
             let found = format!("{} ({error})", quoted(user));
-            Err(Mistake::new("user", found, "an existing user"))
+            Err(ConfigError::new("user", found, "an existing user"))
         }
     }
 }
@@ -89,15 +90,15 @@ pub(super) fn quoted(text: &str) -> String {
     format!("{text:?}")
 }
 
-pub(super) fn check_name(key: &str, name: &str) -> Result<(), Mistake> {
-    let sound = (1..=63).contains(&name.len())
+pub(super) fn check_name(key: &str, name: &str) -> Result<(), ConfigError> {
+    let is_valid = (1..=63).contains(&name.len())
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-    if sound {
+    if is_valid {
         Ok(())
     } else {
-        Err(Mistake::new(
+        Err(ConfigError::new(
             key,
             quoted(name),
             "a name of 1 to 63 letters, digits and - . _",
@@ -105,58 +106,58 @@ pub(super) fn check_name(key: &str, name: &str) -> Result<(), Mistake> {
     }
 }
 
-pub(super) fn within(key: &str, found: u64, least: u64, most: u64) -> Result<u64, Mistake> {
-    if (least..=most).contains(&found) {
-        Ok(found)
+pub(super) fn in_range(key: &str, value: u64, min: u64, max: u64) -> Result<u64, ConfigError> {
+    if (min..=max).contains(&value) {
+        Ok(value)
     } else {
-        Err(Mistake::new(
+        Err(ConfigError::new(
             key,
-            found,
-            format!("an integer from {least} to {most}"),
+            value,
+            format!("an integer from {min} to {max}"),
         ))
     }
 }
 
 /// A whole number of seconds that a socket option can hold: 1 s to 9 h.
-pub(super) fn seconds(key: &str, found: u64) -> Result<Duration, Mistake> {
-    within(key, found, 1, 32_767).map(Duration::from_secs)
+pub(super) fn check_seconds(key: &str, value: u64) -> Result<Duration, ConfigError> {
+    in_range(key, value, 1, 32_767).map(Duration::from_secs)
 }
 
 /// `HOST:PORT`; the host may be a DNS name and is not looked up here.
-pub(super) fn host_port(key: &str, text: &str) -> Result<(), Mistake> {
-    let sound = text.rsplit_once(':').is_some_and(|(host, port)| {
+pub(super) fn check_host_port(key: &str, text: &str) -> Result<(), ConfigError> {
+    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty()
             && !host.contains(char::is_whitespace)
             && port.parse::<u16>().is_ok_and(|port| port != 0)
     });
-    if sound {
+    if is_valid {
         Ok(())
     } else {
-        Err(Mistake::new(key, quoted(text), "HOST:PORT"))
+        Err(ConfigError::new(key, quoted(text), "HOST:PORT"))
     }
 }
 
 /// The address that this node tells the others must lead to it from where they are. A name may; it
 /// is not looked up here.
-pub(super) fn reachable<'a>(
-    own: &str,
+pub(super) fn check_peer_address<'a>(
+    peer_address: &str,
     mut others: impl Iterator<Item = &'a String>,
-) -> Result<(), Mistake> {
+) -> Result<(), ConfigError> {
     let ip = |text: &str| text.parse().ok().map(|address: SocketAddr| address.ip());
-    let Some(here) = ip(own) else {
+    let Some(own_ip) = ip(peer_address) else {
         return Ok(());
     };
-    let allowed = "the HOST:PORT at which other nodes can reach this node; peer_address defaults to this node's entry in \
+    let expected = "the HOST:PORT at which other nodes can reach this node; peer_address defaults to this node's entry in \
          initial_members, or else to peer_listen";
-    if here.is_unspecified() {
-        return Err(Mistake::new("peer_address", own, allowed));
+    if own_ip.is_unspecified() {
+        return Err(ConfigError::new("peer_address", peer_address, expected));
     }
-    let elsewhere = |other: &&String| ip(other).is_some_and(|other| !other.is_loopback());
-    match others.find(elsewhere) {
-        Some(other) if here.is_loopback() => Err(Mistake::new(
+    let is_remote = |other: &&String| ip(other).is_some_and(|other| !other.is_loopback());
+    match others.find(is_remote) {
+        Some(other) if own_ip.is_loopback() => Err(ConfigError::new(
             "peer_address",
-            format!("{own}, which {other} cannot reach"),
-            allowed,
+            format!("{peer_address}, which {other} cannot reach"),
+            expected,
         )),
         _ => Ok(()),
     }
@@ -164,25 +165,27 @@ pub(super) fn reachable<'a>(
 
 /// Other machines must be able to connect to where this node listens for them. That something on this machine passes
 /// their connections on shows in another port.
-pub(super) fn listens_to<'a>(
+pub(super) fn check_peer_listen<'a>(
     peer_listen: SocketAddr,
-    own: &str,
+    peer_address: &str,
     mut others: impl Iterator<Item = &'a String>,
-) -> Result<(), Mistake> {
-    let port = own.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+) -> Result<(), ConfigError> {
+    let port = peer_address
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok());
     if !peer_listen.ip().is_loopback() || port != Some(peer_listen.port()) {
         return Ok(());
     }
     // Names are looked up in this case only; one that is not known yet may be anything.
-    let elsewhere = |other: &&String| {
-        let found = other
+    let is_remote = |other: &&String| {
+        let resolved = other
             .to_socket_addrs()
             .map(Vec::from_iter)
             .unwrap_or_default();
-        !found.is_empty() && found.iter().all(|address| !address.ip().is_loopback())
+        !resolved.is_empty() && resolved.iter().all(|address| !address.ip().is_loopback())
     };
-    match others.find(elsewhere) {
-        Some(other) => Err(Mistake::new(
+    match others.find(is_remote) {
+        Some(other) => Err(ConfigError::new(
             "peer_listen",
             format!("{peer_listen}, which {other} cannot reach"),
             format!(
@@ -196,19 +199,19 @@ pub(super) fn listens_to<'a>(
 
 /// The shortest lease with which the death of a leader costs no living node its clients, in milliseconds: until another
 /// one is heard, twice the longest election time-out may pass, and the time for two rounds of messages.
-pub(super) fn least_lease(heartbeat: u64, election_max: u64) -> u64 {
-    let unheard = election_max * 2 + heartbeat * 2 + 200;
+pub(super) fn min_node_lease_ms(heartbeat: u64, election_max: u64) -> u64 {
+    let leaderless_ms = election_max * 2 + heartbeat * 2 + 200;
     // A node lets go at 0.8 of its lease.
-    unheard * 5 / 4
+    leaderless_ms * 5 / 4
 }
 
 /// An address to bind: `ADDR:PORT`; a host name is looked up now.
-pub(super) fn address(key: &str, text: &str) -> Result<SocketAddr, Mistake> {
+pub(super) fn resolve_address(key: &str, text: &str) -> Result<SocketAddr, ConfigError> {
     text.to_socket_addrs()
         .ok()
-        .and_then(|mut found| found.next())
+        .and_then(|mut resolved| resolved.next())
         .ok_or_else(|| {
-            Mistake::new(
+            ConfigError::new(
                 key,
                 quoted(text),
                 match key {
@@ -221,22 +224,22 @@ pub(super) fn address(key: &str, text: &str) -> Result<SocketAddr, Mistake> {
 }
 
 /// One `listen`: beanstalkd's `-l ADDR` and `-l unix:PATH`, or an address with its own port, with TLS or without.
-pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<Listen>, Mistake> {
+pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<Listen>, ConfigError> {
     if let Some(address) = text.strip_prefix("tls:") {
         // Named, because the other port is that of clients without.
-        let found = address
+        let resolved = address
             .to_socket_addrs()
-            .map(|found| found.map(Listen::Tls).collect::<Vec<_>>());
-        let found = found.ok().filter(|found| !found.is_empty());
-        let allowed = "tls:ADDR:PORT, for example tls:0.0.0.0:11304";
-        return found.ok_or_else(|| Mistake::new("listen", quoted(text), allowed));
+            .map(|resolved| resolved.map(Listen::Tls).collect::<Vec<_>>());
+        let resolved = resolved.ok().filter(|resolved| !resolved.is_empty());
+        let expected = "tls:ADDR:PORT, for example tls:0.0.0.0:11304";
+        return resolved.ok_or_else(|| ConfigError::new("listen", quoted(text), expected));
     }
     if let Some(path) = text.strip_prefix("unix:") {
         // 107 bytes and a NUL fit the kernel's sockaddr_un.
         return if (1..=107).contains(&path.len()) {
             Ok(vec![Listen::Unix(PathBuf::from(path))])
         } else {
-            Err(Mistake::new(
+            Err(ConfigError::new(
                 "listen",
                 quoted(text),
                 "unix:PATH with a path of 1 to 107 bytes",
@@ -246,13 +249,13 @@ pub(super) fn parse_listen(text: &str, port: u16) -> Result<Vec<Listen>, Mistake
     if let Ok(ip) = text.parse() {
         return Ok(vec![Listen::Tcp(SocketAddr::new(ip, port))]);
     }
-    let found = match text.rsplit_once(':') {
+    let resolved = match text.rsplit_once(':') {
         Some(_) => text.to_socket_addrs(),
         None => (text, port).to_socket_addrs(),
     };
-    match found.map(|addresses| addresses.map(Listen::Tcp).collect::<Vec<_>>()) {
+    match resolved.map(|addresses| addresses.map(Listen::Tcp).collect::<Vec<_>>()) {
         Ok(addresses) if !addresses.is_empty() => Ok(addresses),
-        _ => Err(Mistake::new(
+        _ => Err(ConfigError::new(
             "listen",
             quoted(text),
             "ADDR, ADDR:PORT, tls:ADDR:PORT or unix:PATH",

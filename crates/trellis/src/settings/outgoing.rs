@@ -2,18 +2,18 @@
 
 use trellis_push::{PushSettings, Timing, UrlPolicy};
 
-use super::{checks::quoted, protection::allow_list};
-use crate::config::{Config, Mistake};
+use super::{checks::quoted, security::allow_list};
+use crate::config::{Config, ConfigError};
 
-pub(super) fn check(config: &Config, memory_bytes: u64) -> Result<PushSettings, Mistake> {
+pub(super) fn check(config: &Config, memory_bytes: u64) -> Result<PushSettings, ConfigError> {
     let zone = config.schedule_zone.trim();
     Timing::cron("@daily", zone).map_err(|_| {
-        let allowed = "a time zone such as Europe/Berlin or UTC";
-        Mistake::new("schedule_zone", quoted(zone), allowed)
+        let expected = "a time zone such as Europe/Berlin or UTC";
+        ConfigError::new("schedule_zone", quoted(zone), expected)
     })?;
     Ok(PushSettings {
-        guard: UrlPolicy::new(allow_list("push_allow", &config.push_allow)?),
-        zone: zone.to_owned(),
+        url_policy: UrlPolicy::new(allow_list("push_allow", &config.push_allow)?),
+        default_zone: zone.to_owned(),
         memory_bytes,
     })
 }

@@ -6,16 +6,16 @@ fn check(change: impl FnOnce(&mut Config)) -> Result<Settings, String> {
         ..Config::default()
     };
     change(&mut config);
-    let settings = Settings::check_config(&config).map_err(|mistake| mistake.to_string())?;
-    match settings.doubts.first() {
-        Some(doubt) => Err(doubt.to_string()),
+    let settings = Settings::check_config(&config).map_err(|error| error.to_string())?;
+    match settings.warnings.first() {
+        Some(warning) => Err(warning.to_string()),
         None => Ok(settings),
     }
 }
 
 #[test]
-fn without_members_a_node_is_a_cluster_of_one_on_loopback() {
-    let settings = check(|_| ()).expect("the defaults are sound");
+fn the_default_is_a_single_node_cluster_on_loopback() {
+    let settings = check(|_| ()).expect("the defaults are valid");
     assert_eq!(
         settings.listen,
         [Listen::Tcp(([127, 0, 0, 1], 11300).into())]
@@ -28,7 +28,7 @@ fn without_members_a_node_is_a_cluster_of_one_on_loopback() {
 }
 
 #[test]
-fn beanstalkds_way_of_saying_where_to_listen() {
+fn listen_accepts_beanstalkd_syntax() {
     let listen = |text: &str| {
         let text = text.to_owned();
         check(|config| {
@@ -59,10 +59,10 @@ fn beanstalkds_way_of_saying_where_to_listen() {
 }
 
 #[test]
-fn a_node_outside_its_own_list_of_members_is_a_mistake() {
-    let found = check(|config| config.initial_members = vec!["a=h:1".into(), "b=h:2".into()]);
+fn a_name_missing_from_initial_members_is_rejected() {
+    let result = check(|config| config.initial_members = vec!["a=h:1".into(), "b=h:2".into()]);
     assert_eq!(
-        found.expect_err("trellis-0 is not in the list"),
+        result.expect_err("trellis-0 is not in the list"),
         "configuration: name is \"trellis-0\"; expected a name listed in initial_members (a, b)"
     );
 }
@@ -83,71 +83,71 @@ fn with_rejoin_a_node_outside_the_initial_members_joins_them() {
 }
 
 #[test]
-fn no_two_addresses_are_the_same() {
-    let found = check(|config| config.port = 11301).expect_err("peers are there");
+fn duplicate_addresses_are_rejected() {
+    let result = check(|config| config.port = 11301).expect_err("the peer port is the same");
     assert_eq!(
-        found,
+        result,
         "configuration: peer_listen is 127.0.0.1:11301; expected an address other than the client address 127.0.0.1:11301"
     );
-    let found = check(|config| config.listen = vec!["0.0.0.0:11302".into()]);
-    assert!(found.is_err_and(|why| why.contains("admin_listen is 127.0.0.1:11302")));
-    let found = check(|config| config.admin_listen = "[::]:11301".into());
-    assert!(found.is_err_and(|why| why.contains("which is peer_listen")));
+    let result = check(|config| config.listen = vec!["0.0.0.0:11302".into()]);
+    assert!(result.is_err_and(|message| message.contains("admin_listen is 127.0.0.1:11302")));
+    let result = check(|config| config.admin_listen = "[::]:11301".into());
+    assert!(result.is_err_and(|message| message.contains("which is peer_listen")));
     assert!(check(|config| config.listen = vec!["127.0.0.2:11301".into()]).is_ok());
 
-    let found = check(|config| {
+    let result = check(|config| {
         config.initial_members = vec!["trellis-0=h:1".into(), "trellis-1=h:1".into()];
     });
     assert_eq!(
-        found.expect_err("two nodes at one address"),
+        result.expect_err("two nodes at one address"),
         "configuration: initial_members is a list with h:1 twice; expected unique addresses"
     );
 }
 
 /// An upgrade must stop no node for the sake of a port that nobody asked for.
 #[test]
-fn the_http_api_gives_way_unless_somebody_asked_for_it() {
-    let with = |change: fn(&mut Config)| check(change).expect("it starts").api;
-    let default = with(|_| {}).expect("an API");
+fn a_port_conflict_disables_the_api_only_on_its_default_address() {
+    let api_with = |change: fn(&mut Config)| check(change).expect("valid settings").api;
+    let default = api_with(|_| {}).expect("an API");
     assert_eq!((default.address.port(), default.is_default), (11303, true));
     assert_eq!(
-        with(|config| config.port = 11303),
+        api_with(|config| config.port = 11303),
         None,
-        "clients are there"
+        "the client port is the same"
     );
-    assert_eq!(with(|config| config.api_listen = "off".into()), None);
+    assert_eq!(api_with(|config| config.api_listen = "off".into()), None);
 
-    let found = check(|config| config.api_listen = "127.0.0.1:11302".into());
-    assert!(found.is_err_and(|why| why.contains("api_listen is 127.0.0.1:11302")));
-    let found = check(|config| config.api_listen = "0.0.0.0:11303".into());
-    assert!(found.is_err_and(|why| why.contains("api_auth is empty")));
-    let open = with(|config| {
+    let result = check(|config| config.api_listen = "127.0.0.1:11302".into());
+    assert!(result.is_err_and(|message| message.contains("api_listen is 127.0.0.1:11302")));
+    let result = check(|config| config.api_listen = "0.0.0.0:11303".into());
+    assert!(result.is_err_and(|message| message.contains("api_auth is empty")));
+    let open = api_with(|config| {
         config.api_listen = "0.0.0.0:11303".into();
         config.api_auth = "none".into();
     });
-    assert!(!open.expect("as it was said").is_default);
+    assert!(!open.expect("an API").is_default);
 }
 
 /// Recorded in the membership, such an address is each reader's own machine.
 #[test]
-fn an_address_that_leads_nobody_here_is_a_mistake() {
-    let allowed = "expected the HOST:PORT at which other nodes can reach this node; peer_address defaults to this node's entry in initial_members, or else to peer_listen";
+fn an_unreachable_peer_address_is_rejected() {
+    let expected = "expected the HOST:PORT at which other nodes can reach this node; peer_address defaults to this node's entry in initial_members, or else to peer_listen";
     let unspecified = |config: &mut Config| config.peer_listen = "0.0.0.0:11301".into();
     assert_eq!(
-        check(unspecified).expect_err("nobody's address"),
-        format!("configuration: peer_address is 0.0.0.0:11301; {allowed}")
+        check(unspecified).expect_err("an unspecified address"),
+        format!("configuration: peer_address is 0.0.0.0:11301; {expected}")
     );
     assert!(check(|config| config.peer_listen = "[::]:11301".into()).is_err());
-    let found = check(|config| {
+    let result = check(|config| {
         unspecified(config);
         config.peer_address = "queue-0.example:11301".into();
     });
-    assert!(found.is_ok(), "a name is asked when somebody connects");
-    let found = check(|config| config.join = vec!["10.0.0.1:11301".into()]);
+    assert!(result.is_ok(), "a host name is resolved only on connecting");
+    let result = check(|config| config.join = vec!["10.0.0.1:11301".into()]);
     assert_eq!(
-        found.expect_err("loopback"),
+        result.expect_err("loopback"),
         format!(
-            "configuration: peer_address is 127.0.0.1:11301, which 10.0.0.1:11301 cannot reach; {allowed}"
+            "configuration: peer_address is 127.0.0.1:11301, which 10.0.0.1:11301 cannot reach; {expected}"
         )
     );
     let members = |own: &str| {
@@ -165,7 +165,7 @@ fn an_address_that_leads_nobody_here_is_a_mistake() {
 
 /// The default, when only the members were written down.
 #[test]
-fn a_node_that_is_deaf_to_other_machines_is_a_mistake() {
+fn a_loopback_peer_listener_with_remote_members_causes_a_warning() {
     let check = |listen: &str, own: &str, other: &str| {
         check(|config| {
             config.peer_listen = listen.to_owned();
@@ -173,35 +173,35 @@ fn a_node_that_is_deaf_to_other_machines_is_a_mistake() {
         })
     };
     let (own, other) = ("10.0.0.1:11301", "10.0.0.2:11301");
-    let found = check("127.0.0.1:11301", own, other).expect_err("it is deaf");
+    let result = check("127.0.0.1:11301", own, other).expect_err("a loopback listener");
     assert!(
-        found.starts_with(
+        result.starts_with(
             "configuration: peer_listen is 127.0.0.1:11301, which 10.0.0.2:11301 cannot reach"
         ),
-        "{found}"
+        "{result}"
     );
     assert!(check("[::1]:11301", own, other).is_err());
-    for sound in [
+    for accepted in [
         check("0.0.0.0:11301", own, other),
         check("127.0.0.1:11301", "localhost:11301", "localhost:11311"),
         check("127.0.0.1:11301", "127.0.0.1:11301", "127.0.0.2:11301"),
         // Something on this machine passes connections on, with encryption for instance.
         check("127.0.0.1:11301", "10.0.0.1:21301", other),
     ] {
-        assert!(sound.is_ok(), "{sound:?}");
+        assert!(accepted.is_ok(), "{accepted:?}");
     }
 }
 
 #[test]
-fn an_example_opens_no_port_to_the_world() {
-    let found = check(|config| config.admin_listen = "127.0.0.1;11302".into());
-    let found = found.expect_err("no address");
-    assert!(found.ends_with("for example 127.0.0.1:11302"), "{found}");
+fn the_example_for_admin_listen_is_a_loopback_address() {
+    let result = check(|config| config.admin_listen = "127.0.0.1;11302".into());
+    let result = result.expect_err("an invalid address");
+    assert!(result.ends_with("for example 127.0.0.1:11302"), "{result}");
 }
 
 /// Followers wait for `election_max_ms` before they vote for another, and as long again at most before they stand.
 #[test]
-fn a_lease_outlasts_the_death_of_a_leader() {
+fn a_node_lease_too_short_for_a_failover_causes_a_warning() {
     let lease = |lease_ms, election_ms| {
         check(|config| {
             config.node_lease_ms = lease_ms;
@@ -209,10 +209,10 @@ fn a_lease_outlasts_the_death_of_a_leader() {
         })
     };
     assert!(lease(10_000, 900).is_ok());
-    let found = lease(10_000, 5_000).expect_err("8 s are no 10 s");
+    let result = lease(10_000, 5_000).expect_err("0.8 of the lease is shorter than two elections");
     assert!(
-        found.contains("node_lease_ms is 10000; expected an integer from 13000 to"),
-        "{found}"
+        result.contains("node_lease_ms is 10000; expected an integer from 13000 to"),
+        "{result}"
     );
     assert!(lease(13_000, 5_000).is_ok());
 
@@ -220,13 +220,17 @@ fn a_lease_outlasts_the_death_of_a_leader() {
         election_max_ms: 5_000,
         ..Config::default()
     };
-    let started = Settings::check_config(&config).expect("an earlier version took it");
-    assert_eq!(started.doubts.len(), 1, "and this one warns");
+    let settings = Settings::check_config(&config).expect("earlier releases accepted it");
+    assert_eq!(
+        settings.warnings.len(),
+        1,
+        "the short lease causes a warning"
+    );
 }
 
 #[test]
-fn what_serve_would_not_do_as_meant_is_a_mistake() {
-    for (log, sound) in [
+fn invalid_log_filters_users_and_join_addresses_are_rejected() {
+    for (log, is_valid) in [
         ("warn", true),
         ("INFO", true),
         ("info,trellis_node=debug", true),
@@ -236,41 +240,41 @@ fn what_serve_would_not_do_as_meant_is_a_mistake() {
         ("info,trellis=loud", false),
         ("", false),
     ] {
-        let found = check(|config| config.log = log.into());
-        assert_eq!(found.is_ok(), sound, "{log:?}: {:?}", found.err());
+        let result = check(|config| config.log = log.into());
+        assert_eq!(result.is_ok(), is_valid, "{log:?}: {:?}", result.err());
     }
     assert!(check(|config| config.user = "root".into()).is_ok());
-    let found = check(|config| config.user = "nobody-here".into());
+    let result = check(|config| config.user = "nobody-here".into());
     assert_eq!(
-        found.expect_err("there is no such user"),
+        result.expect_err("there is no such user"),
         "configuration: user is \"nobody-here\"; expected an existing user"
     );
     assert!(check(|config| config.join = vec!["a b:1".into()]).is_err());
 }
 
 #[test]
-fn what_is_in_force_has_no_empty_name() {
+fn the_effective_config_fills_in_name_and_peer_address() {
     let config = Config {
         peer_listen: "127.0.0.1:5".into(),
         ..Config::default()
     };
-    let settings = Settings::check_config(&config).expect("sound");
-    let shown = settings.in_force(config);
-    assert_eq!(shown.name, settings.name);
-    assert_eq!(shown.peer_address, "127.0.0.1:5");
+    let settings = Settings::check_config(&config).expect("valid settings");
+    let effective = settings.effective_config(config);
+    assert_eq!(effective.name, settings.name);
+    assert_eq!(effective.peer_address, "127.0.0.1:5");
 }
 
 #[test]
-fn times_that_contradict_each_other_are_refused() {
-    let found = check(|config| config.election_max_ms = 400);
+fn inconsistent_timeouts_and_oversized_bodies_are_rejected() {
+    let result = check(|config| config.election_max_ms = 400);
     assert_eq!(
-        found.expect_err("shorter than the shortest"),
+        result.expect_err("the maximum is below the minimum"),
         "configuration: election_max_ms is 400; expected an integer from 501 to 120000 \
          (greater than election_min_ms)"
     );
-    let found = check(|config| config.heartbeat_ms = 1000);
+    let result = check(|config| config.heartbeat_ms = 1000);
     assert_eq!(
-        found.expect_err("no time for two of them"),
+        result.expect_err("two heartbeats do not fit"),
         "configuration: election_min_ms is 500; expected an integer from 2000 to 60000 \
          (at least twice heartbeat_ms)"
     );
@@ -283,27 +287,27 @@ fn times_that_contradict_each_other_are_refused() {
 }
 
 #[test]
-fn what_protects_a_port_is_whole_or_a_mistake() {
-    let wrong = |change: fn(&mut Config), key: &str| {
-        let found = check(change).expect_err(key);
+fn incomplete_security_settings_are_rejected() {
+    let assert_rejected = |change: fn(&mut Config), key: &str| {
+        let result = check(change).expect_err(key);
         assert!(
-            found.starts_with(&format!("configuration: {key} is ")),
-            "{found}"
+            result.starts_with(&format!("configuration: {key} is ")),
+            "{result}"
         );
     };
-    wrong(|config| config.admin_auth = "yes".into(), "admin_auth");
-    wrong(|config| config.admin_auth = "all".into(), "admin_access");
-    wrong(|config| config.peer_tls = "both".into(), "peer_tls_dir");
-    wrong(|config| config.admin_tls = "both".into(), "admin_tls_dir");
-    wrong(|config| config.tls_clients = "all".into(), "tls_clients");
-    wrong(
+    assert_rejected(|config| config.admin_auth = "yes".into(), "admin_auth");
+    assert_rejected(|config| config.admin_auth = "all".into(), "admin_access");
+    assert_rejected(|config| config.peer_tls = "both".into(), "peer_tls_dir");
+    assert_rejected(|config| config.admin_tls = "both".into(), "admin_tls_dir");
+    assert_rejected(|config| config.tls_clients = "all".into(), "tls_clients");
+    assert_rejected(
         |config| config.peer_allow = vec!["lan".into()],
         "peer_allow",
     );
     let listen = |config: &mut Config| config.listen = vec!["tls:127.0.0.1:11304".into()];
-    wrong(listen, "tls_dir");
+    assert_rejected(listen, "tls_dir");
     // The port of those without TLS would be meant.
-    wrong(
+    assert_rejected(
         |config| config.listen = vec!["tls:127.0.0.1".into()],
         "listen",
     );
@@ -314,9 +318,9 @@ fn what_protects_a_port_is_whole_or_a_mistake() {
         config.admin_tls = "required".into();
         config.admin_auth = "remote".into();
     });
-    let settings = settings.expect("sound");
+    let settings = settings.expect("valid settings");
     let tls = ([127, 0, 0, 1], 11304).into();
     assert_eq!(settings.listen, [Listen::Tls(tls)]);
-    let admin = settings.protection.admin_tls;
+    let admin = settings.security.admin_tls;
     assert_eq!(admin, Some(("/etc/tls".into(), true)));
 }

@@ -11,7 +11,7 @@ fuzz_target!(|input: (Vec<u8>, Vec<u8>)| {
     let (bytes, pieces) = input;
     let pieces: Vec<usize> = pieces.into_iter().map(usize::from).collect();
     assert_eq!(
-        property::replies_of(&bytes, &pieces),
-        property::replies_of(&bytes, &[])
+        property::decode_replies(&bytes, &pieces),
+        property::decode_replies(&bytes, &[])
     );
 });

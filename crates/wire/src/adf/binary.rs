@@ -2,42 +2,48 @@
 
 use bytes::Bytes;
 
-use super::{Action, Done, Head, Parts, Unsayable, Word};
+use super::{Action, BodyEncodingError, RawAction, RequestFields, ResponseHeader, Success};
 
-const CUT: &str = "the frame is truncated";
+const TRUNCATED: &str = "the frame is truncated";
 
 /// Takes a part with its length off the front.
-fn part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (length, behind) = rest.split_first_chunk()?;
-    let (part, behind) = behind.split_at_checked(u16::from_be_bytes(*length).into())?;
-    *rest = behind;
-    Some(part)
+fn take_field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, tail) = rest.split_first_chunk()?;
+    let (field, tail) = tail.split_at_checked(u16::from_be_bytes(*length).into())?;
+    *rest = tail;
+    Some(field)
 }
 
-pub(super) fn read(frame: &[u8]) -> Result<Parts, &'static str> {
+pub(super) fn decode(frame: &[u8]) -> Result<RequestFields, &'static str> {
     let Some((code, mut rest)) = frame.split_first() else {
-        return Err(CUT);
+        return Err(TRUNCATED);
     };
-    let action = Action::of_code(*code);
-    let id = part(&mut rest).ok_or(CUT)?;
+    let action = Action::from_code(*code);
+    let id = take_field(&mut rest).ok_or(TRUNCATED)?;
     let id = std::str::from_utf8(id).map_err(|_| "the requestid is not valid UTF-8")?;
-    let mut parts = Parts {
-        action: action.map_or(Word::Code(*code), Word::Known),
+    let mut fields = RequestFields {
+        action: action.map_or(RawAction::UnknownCode(*code), RawAction::Known),
         id: id.to_owned(),
         queue: String::new(),
         body: Bytes::new(),
-        wrong: None,
+        error: None,
     };
-    parts.wrong = read_on(&mut parts, action, rest).err().map(str::to_owned);
-    Ok(parts)
+    fields.error = decode_rest(&mut fields, action, rest)
+        .err()
+        .map(str::to_owned);
+    Ok(fields)
 }
 
-fn read_on(parts: &mut Parts, action: Option<Action>, mut rest: &[u8]) -> Result<(), &'static str> {
-    let queue = part(&mut rest).ok_or(CUT)?;
+fn decode_rest(
+    fields: &mut RequestFields,
+    action: Option<Action>,
+    mut rest: &[u8],
+) -> Result<(), &'static str> {
+    let queue = take_field(&mut rest).ok_or(TRUNCATED)?;
     let queue = std::str::from_utf8(queue).map_err(|_| "the queue name is not valid UTF-8")?;
-    queue.clone_into(&mut parts.queue);
-    if action.is_some_and(Action::pushes) {
-        parts.body = Bytes::copy_from_slice(part(&mut rest).ok_or(CUT)?);
+    queue.clone_into(&mut fields.queue);
+    if action.is_some_and(Action::is_push) {
+        fields.body = Bytes::copy_from_slice(take_field(&mut rest).ok_or(TRUNCATED)?);
     }
     match rest {
         [] => Ok(()),
@@ -45,46 +51,49 @@ fn read_on(parts: &mut Parts, action: Option<Action>, mut rest: &[u8]) -> Result
     }
 }
 
-pub(super) fn write(head: &Head<'_>, said: Result<&Done, &String>) -> Result<Vec<u8>, Unsayable> {
-    let code = match head.action {
-        Word::Known(action) => action.code(),
-        Word::Code(code) => *code,
-        Word::Text(_) => 0,
+pub(super) fn encode(
+    header: &ResponseHeader<'_>,
+    result: Result<&Success, &String>,
+) -> Result<Vec<u8>, BodyEncodingError> {
+    let code = match header.action {
+        RawAction::Known(action) => action.code(),
+        RawAction::UnknownCode(code) => *code,
+        RawAction::UnknownName(_) => 0,
     };
     let mut frame = vec![code];
-    put(&mut frame, head.id.as_bytes());
-    put(&mut frame, head.queue.as_bytes());
-    put(
+    put_field(&mut frame, header.id.as_bytes());
+    put_field(&mut frame, header.queue.as_bytes());
+    put_field(
         &mut frame,
-        said.map_or_else(|why| why.as_bytes(), |_| b"ok"),
+        result.map_or_else(|reason| reason.as_bytes(), |_| b"ok"),
     );
-    match said {
-        Err(_) | Ok(Done::Plainly) => {}
-        Ok(Done::Pushed(message)) => frame.extend(message.to_be_bytes()),
-        Ok(Done::Counted(count)) => {
+    match result {
+        Err(_) | Ok(Success::Empty) => {}
+        Ok(Success::Pushed(message_id)) => frame.extend(message_id.to_be_bytes()),
+        Ok(Success::Count(count)) => {
             let count = i32::try_from(*count).unwrap_or(i32::MAX);
             frame.extend(count.to_be_bytes());
         }
-        Ok(Done::Pulled {
+        Ok(Success::Pulled {
             body,
             duplications,
-            message,
+            message_id,
         }) => {
             if body.len() > u16::MAX.into() {
-                return Err(Unsayable::TooLong(body.len()));
+                return Err(BodyEncodingError::TooLong(body.len()));
             }
-            put(&mut frame, body);
+            put_field(&mut frame, body);
             let duplications = u16::try_from(*duplications).unwrap_or(u16::MAX);
             frame.extend(duplications.to_be_bytes());
-            frame.extend(message.to_be_bytes());
+            frame.extend(message_id.to_be_bytes());
         }
     }
     Ok(frame)
 }
 
 /// A part with its length. Only words of ours could be too long, and they are cut.
-fn put(frame: &mut Vec<u8>, part: &[u8]) {
-    let length = u16::try_from(part.len()).unwrap_or(u16::MAX);
+fn put_field(frame: &mut Vec<u8>, field: &[u8]) {
+    let length = u16::try_from(field.len()).unwrap_or(u16::MAX);
     frame.extend(length.to_be_bytes());
-    frame.extend(part.iter().take(length.into()));
+    frame.extend(field.iter().take(length.into()));
 }

@@ -2,9 +2,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{Action, Done, Head, Parts, Unsayable, Word};
+use super::{Action, BodyEncodingError, RawAction, RequestFields, ResponseHeader, Success};
 
-pub(super) fn read(frame: &[u8]) -> Result<Parts, &'static str> {
+pub(super) fn decode(frame: &[u8]) -> Result<RequestFields, &'static str> {
     let Ok(Value::Object(mut members)) = serde_json::from_slice(frame) else {
         return Err("expected a JSON object in UTF-8");
     };
@@ -13,26 +13,26 @@ pub(super) fn read(frame: &[u8]) -> Result<Parts, &'static str> {
         _ => None,
     };
     let id = text("requestid").ok_or("requestid is missing or not a string")?;
-    let word = text("action").unwrap_or_default();
-    let action = Action::parse(&word);
+    let action_name = text("action").unwrap_or_default();
+    let action = Action::parse(&action_name);
     let queue = text("queue");
-    let body = text("body").filter(|_| action.is_some_and(Action::pushes));
-    let wrong = match (&queue, &body) {
+    let body = text("body").filter(|_| action.is_some_and(Action::is_push));
+    let error = match (&queue, &body) {
         (None, _) => Some("queue is missing or not a string"),
-        (_, None) if action.is_some_and(Action::pushes) => Some("body is missing or not a string"),
+        (_, None) if action.is_some_and(Action::is_push) => Some("body is missing or not a string"),
         _ => None,
     };
-    Ok(Parts {
-        action: action.map_or(Word::Text(word), Word::Known),
+    Ok(RequestFields {
+        action: action.map_or(RawAction::UnknownName(action_name), RawAction::Known),
         id,
         queue: queue.unwrap_or_default(),
         body: Bytes::from(body.unwrap_or_default()),
-        wrong: wrong.map(str::to_owned),
+        error: error.map(str::to_owned),
     })
 }
 
 #[derive(Serialize)]
-struct Answer<'a> {
+struct JsonResponse<'a> {
     action: &'a str,
     requestid: &'a str,
     queue: &'a str,
@@ -47,35 +47,39 @@ struct Answer<'a> {
     count: Option<u64>,
 }
 
-pub(super) fn write(head: &Head<'_>, said: Result<&Done, &String>) -> Result<Vec<u8>, Unsayable> {
-    let mut answer = Answer {
-        action: match head.action {
-            Word::Known(action) => action.word(),
-            Word::Text(word) => word,
-            Word::Code(_) => "",
+pub(super) fn encode(
+    header: &ResponseHeader<'_>,
+    result: Result<&Success, &String>,
+) -> Result<Vec<u8>, BodyEncodingError> {
+    let mut response = JsonResponse {
+        action: match header.action {
+            RawAction::Known(action) => action.name(),
+            RawAction::UnknownName(name) => name,
+            RawAction::UnknownCode(_) => "",
         },
-        requestid: head.id,
-        queue: head.queue,
-        result: said.map_or_else(String::as_str, |_| "ok"),
+        requestid: header.id,
+        queue: header.queue,
+        result: result.map_or_else(String::as_str, |_| "ok"),
         body: None,
         duplications: None,
         messageid: None,
         count: None,
     };
-    match said {
-        Err(_) | Ok(Done::Plainly) => {}
-        Ok(Done::Pushed(message)) => answer.messageid = Some(*message),
-        Ok(Done::Counted(count)) => answer.count = Some(*count),
-        Ok(Done::Pulled {
+    match result {
+        Err(_) | Ok(Success::Empty) => {}
+        Ok(Success::Pushed(message_id)) => response.messageid = Some(*message_id),
+        Ok(Success::Count(count)) => response.count = Some(*count),
+        Ok(Success::Pulled {
             body,
             duplications,
-            message,
+            message_id,
         }) => {
-            answer.body = Some(std::str::from_utf8(body).map_err(|_| Unsayable::NoText)?);
-            answer.duplications = Some(*duplications);
-            answer.messageid = Some(*message);
+            response.body =
+                Some(std::str::from_utf8(body).map_err(|_| BodyEncodingError::NotUtf8)?);
+            response.duplications = Some(*duplications);
+            response.messageid = Some(*message_id);
         }
     }
     // Text and numbers can always be written.
-    Ok(serde_json::to_vec(&answer).unwrap_or_default())
+    Ok(serde_json::to_vec(&response).unwrap_or_default())
 }

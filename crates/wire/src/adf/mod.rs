@@ -49,28 +49,28 @@ const ACTIONS: [(Action, &str); 10] = [
 
 impl Action {
     /// The action of that word.
-    pub fn parse(word: &str) -> Option<Self> {
-        let found = ACTIONS.iter().find(|(_, name)| *name == word);
+    pub fn parse(action_name: &str) -> Option<Self> {
+        let found = ACTIONS.iter().find(|(_, name)| *name == action_name);
         found.map(|(action, _)| *action)
     }
 
-    fn of_code(code: u8) -> Option<Self> {
-        let place = usize::from(code).checked_sub(1)?;
-        ACTIONS.get(place).map(|(action, _)| *action)
+    fn from_code(code: u8) -> Option<Self> {
+        let index = usize::from(code).checked_sub(1)?;
+        ACTIONS.get(index).map(|(action, _)| *action)
     }
 
-    fn word(self) -> &'static str {
+    fn name(self) -> &'static str {
         let found = ACTIONS.iter().find(|(action, _)| *action == self);
-        found.map_or("", |(_, word)| word)
+        found.map_or("", |(_, name)| name)
     }
 
     fn code(self) -> u8 {
-        let place = (1..).zip(ACTIONS).find(|(_, (action, _))| *action == self);
-        place.map_or(0, |(code, _)| code)
+        let entry = (1..).zip(ACTIONS).find(|(_, (action, _))| *action == self);
+        entry.map_or(0, |(code, _)| code)
     }
 
     /// Whether it brings a message.
-    pub fn pushes(self) -> bool {
+    pub fn is_push(self) -> bool {
         matches!(self, Self::LeftPush | Self::RightPush)
     }
 }
@@ -90,13 +90,13 @@ pub struct Request {
 
 /// What came of a request that succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Done {
+pub enum Success {
     /// It is done.
-    Plainly,
+    Empty,
     /// A message is in the queue, under this number.
     Pushed(u64),
     /// So many messages.
-    Counted(u64),
+    Count(u64),
     /// A message.
     Pulled {
         /// Its content.
@@ -104,7 +104,7 @@ pub enum Done {
         /// How often it had been returned before.
         duplications: u32,
         /// Its number.
-        message: u64,
+        message_id: u64,
     },
 }
 
@@ -119,33 +119,33 @@ pub enum Encoding {
 
 /// A frame that is no request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Misread {
+pub enum RequestError {
     /// It has a request id: this is the answer.
-    Answer(Vec<u8>),
+    Invalid(Vec<u8>),
     /// Nobody can be told: the connection is of no use.
     Unreadable(&'static str),
 }
 
 /// Why a body can't be sent to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unsayable {
+pub enum BodyEncodingError {
     /// JSON has only text.
-    NoText,
+    NotUtf8,
     /// The binary form has two bytes for its length.
     TooLong(usize),
 }
 
-impl fmt::Display for Unsayable {
+impl fmt::Display for BodyEncodingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoText => f.write_str(
+            Self::NotUtf8 => f.write_str(
                 "the body is not valid UTF-8 and cannot be sent as JSON: pull it in the binary format",
             ),
             Self::TooLong(bytes) => {
-                let most = Encoding::Binary.body_bytes_max();
+                let max = Encoding::Binary.body_bytes_max();
                 write!(
                     f,
-                    "the body has {bytes} bytes, but the binary format is limited to {most}: pull it as JSON"
+                    "the body has {bytes} bytes, but the binary format is limited to {max}: pull it as JSON"
                 )
             }
         }
@@ -156,7 +156,7 @@ impl Encoding {
     /// Longest body that a client may push.
     pub fn body_bytes_max(self) -> usize {
         match self {
-            Self::Json => limits::MESSAGE_BYTES_MAX,
+            Self::Json => limits::MESSAGE_BODY_BYTES_MAX,
             Self::Binary => u16::MAX.into(),
         }
     }
@@ -166,13 +166,13 @@ impl Encoding {
     /// # Errors
     ///
     /// [`Misread`]
-    pub fn read(self, frame: &[u8]) -> Result<Request, Misread> {
-        let parts = match self {
-            Self::Json => json::read(frame),
-            Self::Binary => binary::read(frame),
+    pub fn decode_request(self, frame: &[u8]) -> Result<Request, RequestError> {
+        let fields = match self {
+            Self::Json => json::decode(frame),
+            Self::Binary => binary::decode(frame),
         };
-        self.check(parts.map_err(Misread::Unreadable)?)
-            .map_err(Misread::Answer)
+        self.validate(fields.map_err(RequestError::Unreadable)?)
+            .map_err(RequestError::Invalid)
     }
 
     /// A request whose parts came one by one, as over HTTP.
@@ -180,19 +180,19 @@ impl Encoding {
     /// # Errors
     ///
     /// The answer, if they make none.
-    pub fn request(
+    pub fn build_request(
         self,
         action: Action,
         id: &str,
         queue: &str,
         body: Bytes,
     ) -> Result<Request, Vec<u8>> {
-        self.check(Parts {
-            action: Word::Known(action),
+        self.validate(RequestFields {
+            action: RawAction::Known(action),
             id: id.to_owned(),
             queue: queue.to_owned(),
             body,
-            wrong: None,
+            error: None,
         })
     }
 
@@ -201,97 +201,97 @@ impl Encoding {
     /// # Errors
     ///
     /// [`Unsayable`]: the body of a pulled message does not go into this encoding.
-    pub fn answer(
+    pub fn encode_response(
         self,
         request: &Request,
-        said: &Result<Done, String>,
-    ) -> Result<Vec<u8>, Unsayable> {
-        let head = Head {
-            action: &Word::Known(request.action),
+        result: &Result<Success, String>,
+    ) -> Result<Vec<u8>, BodyEncodingError> {
+        let header = ResponseHeader {
+            action: &RawAction::Known(request.action),
             id: &request.id,
             queue: request.queue.as_str(),
         };
         match self {
-            Self::Json => json::write(&head, said.as_ref()),
-            Self::Binary => binary::write(&head, said.as_ref()),
+            Self::Json => json::encode(&header, result.as_ref()),
+            Self::Binary => binary::encode(&header, result.as_ref()),
         }
     }
 
-    fn check(self, parts: Parts) -> Result<Request, Vec<u8>> {
-        let wrong = match parts.sound(self) {
+    fn validate(self, fields: RequestFields) -> Result<Request, Vec<u8>> {
+        let error = match fields.validate(self) {
             Ok((action, queue)) => {
                 return Ok(Request {
                     action,
-                    id: parts.id,
+                    id: fields.id,
                     queue,
-                    body: parts.body,
+                    body: fields.body,
                 });
             }
-            Err(wrong) => wrong,
+            Err(error) => error,
         };
-        let head = Head {
-            action: &parts.action,
-            id: &parts.id,
-            queue: &parts.queue,
+        let header = ResponseHeader {
+            action: &fields.action,
+            id: &fields.id,
+            queue: &fields.queue,
         };
-        let written = match self {
-            Self::Json => json::write(&head, Err(&wrong)),
-            Self::Binary => binary::write(&head, Err(&wrong)),
+        let response = match self {
+            Self::Json => json::encode(&header, Err(&error)),
+            Self::Binary => binary::encode(&header, Err(&error)),
         };
         // Only a body can be unsayable, and a failure has none.
-        Err(written.unwrap_or_default())
+        Err(response.unwrap_or_default())
     }
 }
 
 /// An action as it was written.
 #[derive(Debug)]
-enum Word {
+enum RawAction {
     Known(Action),
-    Code(u8),
-    Text(String),
+    UnknownCode(u8),
+    UnknownName(String),
 }
 
 /// What was read of a frame that has a request id.
-struct Parts {
-    action: Word,
+struct RequestFields {
+    action: RawAction,
     id: String,
     queue: String,
     body: Bytes,
     /// Why the rest could not be read.
-    wrong: Option<String>,
+    error: Option<String>,
 }
 
 /// How each answer begins.
-struct Head<'a> {
-    action: &'a Word,
+struct ResponseHeader<'a> {
+    action: &'a RawAction,
     id: &'a str,
     queue: &'a str,
 }
 
-impl Parts {
-    fn sound(&self, encoding: Encoding) -> Result<(Action, TubeName), String> {
+impl RequestFields {
+    fn validate(&self, encoding: Encoding) -> Result<(Action, TubeName), String> {
         let action = match &self.action {
-            Word::Known(action) => *action,
-            Word::Code(code) => return Err(format!("unknown action {code}")),
-            Word::Text(word) => return Err(format!("unknown action {word:?}")),
+            RawAction::Known(action) => *action,
+            RawAction::UnknownCode(code) => return Err(format!("unknown action {code}")),
+            RawAction::UnknownName(name) => return Err(format!("unknown action {name:?}")),
         };
-        if let Some(wrong) = &self.wrong {
-            return Err(wrong.clone());
+        if let Some(reason) = &self.error {
+            return Err(reason.clone());
         }
-        let (length, most, unit) = match encoding {
+        let (length, max, unit) = match encoding {
             Encoding::Json => (self.id.chars().count(), 32, "characters"),
             Encoding::Binary => (self.id.len(), u16::MAX.into(), "bytes"),
         };
-        if !(1..=most).contains(&length) {
+        if !(1..=max).contains(&length) {
             return Err(format!(
-                "the requestid has {length} {unit}; expected 1 to {most}"
+                "the requestid has {length} {unit}; expected 1 to {max}"
             ));
         }
         let queue = TubeName::parse(self.queue.as_bytes())
             .map_err(|error| format!("invalid queue name: {error}"))?;
-        let (bytes, most) = (self.body.len(), encoding.body_bytes_max());
-        if bytes > most {
-            return Err(format!("the body has {bytes} bytes; the limit is {most}"));
+        let (bytes, max) = (self.body.len(), encoding.body_bytes_max());
+        if bytes > max {
+            return Err(format!("the body has {bytes} bytes; the limit is {max}"));
         }
         Ok((action, queue))
     }

@@ -2,8 +2,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use trellis_types::limits::LINE_BYTES_MAX;
 
 use super::{
-    Counted, Foreign, Refusal, Request,
-    line::{self, Line, PutHead},
+    ForeignProtocol, ProtocolError, Request, StatsCounter,
+    parser::{self, ParsedLine, PutHeader},
 };
 
 /// Bodies of at least this many bytes are handed out as a slice of the read buffer. Shorter ones
@@ -24,23 +24,23 @@ pub struct Decoder {
     body_bytes_max: u32,
     /// Consecutive empty lines so far, or `None` after the first command. Other protocols are only looked for before it:
     /// later, the body of a malformed put may contain anything.
-    opening: Option<u8>,
+    leading_empty_lines: Option<u8>,
 }
 
 /// What the next whole thing in the buffer is.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum DecodeStep {
     /// A well-formed command, with its body if it has one.
     Request(Request),
     /// Something that gets a word of refusal instead.
-    Refuse {
+    Error {
         /// Which word; see also [`Refusal::makes_producer`].
-        refusal: Refusal,
+        error: ProtocolError,
         /// The counter that it raises all the same.
-        counts: Option<Counted>,
+        counter: Option<StatsCounter>,
     },
     /// The client speaks another protocol. All further input is discarded.
-    Foreign(Foreign),
+    Foreign(ForeignProtocol),
     /// Nothing whole; feed more.
     NeedMore,
 }
@@ -52,9 +52,9 @@ enum State {
     /// The rest of a line that is too long; `after_cr` if the last byte thrown away was a CR.
     LongLine { after_cr: bool },
     /// A body and its CRLF.
-    Body(PutHead),
+    Body(PutHeader),
     /// The rest of a body that is too big, its trailer included.
-    Swallow { left: u64 },
+    SkipBody { remaining: u64 },
     /// Everything after a [`Step::Foreign`].
     Discard,
 }
@@ -66,7 +66,7 @@ impl Decoder {
             buffer: BytesMut::new(),
             state: State::Line { scanned: 0 },
             body_bytes_max,
-            opening: Some(0),
+            leading_empty_lines: Some(0),
         }
     }
 
@@ -88,25 +88,25 @@ impl Decoder {
     /// Bytes that are still to arrive of the body under way, its CRLF included; `None` outside a
     /// body. For admission: a body that will be thrown away is none. Valid after a step that said
     /// [`Step::NeedMore`].
-    pub fn pending_body(&self) -> Option<usize> {
+    pub fn pending_body_bytes(&self) -> Option<usize> {
         match self.state {
-            State::Body(head) => {
-                Some((head.body_bytes as usize + 2).saturating_sub(self.buffer.len()))
+            State::Body(header) => {
+                Some((header.body_bytes as usize + 2).saturating_sub(self.buffer.len()))
             }
             _ => None,
         }
     }
 
     /// The length that the put under way announced, without its CRLF; `None` outside a body.
-    pub fn body_announced(&self) -> Option<u32> {
+    pub fn announced_body_bytes(&self) -> Option<u32> {
         match self.state {
-            State::Body(head) => Some(head.body_bytes),
+            State::Body(header) => Some(header.body_bytes),
             _ => None,
         }
     }
 
     /// Takes the next whole thing from the buffer. Call until it says [`Step::NeedMore`].
-    pub fn step(&mut self) -> Step {
+    pub fn step(&mut self) -> DecodeStep {
         loop {
             match self.state {
                 State::Line { scanned } => {
@@ -116,19 +116,21 @@ impl Decoder {
                             self.state = State::Line {
                                 scanned: window.len(),
                             };
-                            return Step::NeedMore;
+                            return DecodeStep::NeedMore;
                         }
                         self.state = State::LongLine { after_cr: false };
                         continue;
                     };
-                    let line = line::parse(&window[..length]);
-                    if let Some(empty_lines) = self.opening {
-                        if let Some(foreign) = Foreign::of(&window[..length], empty_lines) {
+                    let line = parser::parse(&window[..length]);
+                    if let Some(empty_lines) = self.leading_empty_lines {
+                        if let Some(foreign) =
+                            ForeignProtocol::detect(&window[..length], empty_lines)
+                        {
                             self.buffer.clear();
                             self.state = State::Discard;
-                            return Step::Foreign(foreign);
+                            return DecodeStep::Foreign(foreign);
                         }
-                        self.opening = match line {
+                        self.leading_empty_lines = match line {
                             Ok(_) => None,
                             Err(_) if length == 0 => Some(empty_lines.saturating_add(1)),
                             Err(_) => Some(0),
@@ -137,64 +139,64 @@ impl Decoder {
                     self.buffer.advance(length + 2);
                     self.state = State::Line { scanned: 0 };
                     match line {
-                        Ok(Line::Whole(request)) => return Step::Request(request),
-                        Ok(Line::Put(head) | Line::PutWithTrail(head))
-                            if head.body_bytes > self.body_bytes_max =>
+                        Ok(ParsedLine::Request(request)) => return DecodeStep::Request(request),
+                        Ok(ParsedLine::Put(header) | ParsedLine::PutWithTrailingBytes(header))
+                            if header.body_bytes > self.body_bytes_max =>
                         {
-                            self.state = State::Swallow {
-                                left: u64::from(head.body_bytes) + 2,
+                            self.state = State::SkipBody {
+                                remaining: u64::from(header.body_bytes) + 2,
                             };
                         }
-                        Ok(Line::Put(head)) => self.state = State::Body(head),
-                        Ok(Line::PutWithTrail(_)) => {
-                            return Step::Refuse {
-                                refusal: Refusal::BadFormat,
-                                counts: Some(Counted::Put),
+                        Ok(ParsedLine::Put(header)) => self.state = State::Body(header),
+                        Ok(ParsedLine::PutWithTrailingBytes(_)) => {
+                            return DecodeStep::Error {
+                                error: ProtocolError::BadFormat,
+                                counter: Some(StatsCounter::Put),
                             };
                         }
-                        Err(refused) => {
-                            return Step::Refuse {
-                                refusal: refused.refusal,
-                                counts: refused.counts,
+                        Err(rejection) => {
+                            return DecodeStep::Error {
+                                error: rejection.error,
+                                counter: rejection.counter,
                             };
                         }
                     }
                 }
                 State::LongLine { after_cr } => {
-                    if let Some(length) = find_end(&self.buffer, after_cr) {
+                    if let Some(length) = find_long_line_end(&self.buffer, after_cr) {
                         self.buffer.advance(length);
                         self.state = State::Line { scanned: 0 };
-                        return Step::Refuse {
-                            refusal: Refusal::BadFormat,
-                            counts: None,
+                        return DecodeStep::Error {
+                            error: ProtocolError::BadFormat,
+                            counter: None,
                         };
                     }
                     let after_cr = self.buffer.last().map_or(after_cr, |last| *last == b'\r');
                     self.buffer.clear();
                     self.state = State::LongLine { after_cr };
-                    return Step::NeedMore;
+                    return DecodeStep::NeedMore;
                 }
-                State::Body(head) => {
-                    let length = head.body_bytes as usize;
+                State::Body(header) => {
+                    let length = header.body_bytes as usize;
                     if self.buffer.len() < length + 2 {
-                        return Step::NeedMore;
+                        return DecodeStep::NeedMore;
                     }
                     self.state = State::Line { scanned: 0 };
                     if &self.buffer[length..length + 2] != b"\r\n" {
                         self.buffer.advance(length + 2);
-                        return Step::Refuse {
-                            refusal: Refusal::ExpectedCrlf,
-                            counts: Some(Counted::Put),
+                        return DecodeStep::Error {
+                            error: ProtocolError::ExpectedCrlf,
+                            counter: Some(StatsCounter::Put),
                         };
                     }
                     let body = self.take_body(length);
-                    let PutHead {
+                    let PutHeader {
                         priority,
                         delay,
                         ttr,
                         ..
-                    } = head;
-                    return Step::Request(Request::Put {
+                    } = header;
+                    return DecodeStep::Request(Request::Put {
                         priority,
                         delay,
                         ttr,
@@ -203,21 +205,23 @@ impl Decoder {
                 }
                 State::Discard => {
                     self.buffer.clear();
-                    return Step::NeedMore;
+                    return DecodeStep::NeedMore;
                 }
-                State::Swallow { left } => {
-                    let here = self.buffer.len() as u64;
-                    if here < left {
+                State::SkipBody { remaining } => {
+                    let available = self.buffer.len() as u64;
+                    if available < remaining {
                         self.buffer.clear();
-                        self.state = State::Swallow { left: left - here };
-                        return Step::NeedMore;
+                        self.state = State::SkipBody {
+                            remaining: remaining - available,
+                        };
+                        return DecodeStep::NeedMore;
                     }
                     // `left` is at most what is in the buffer, so it fits.
-                    self.buffer.advance(left as usize);
+                    self.buffer.advance(remaining as usize);
                     self.state = State::Line { scanned: 0 };
-                    return Step::Refuse {
-                        refusal: Refusal::JobTooBig,
-                        counts: Some(Counted::Put),
+                    return DecodeStep::Error {
+                        error: ProtocolError::JobTooBig,
+                        counter: Some(StatsCounter::Put),
                     };
                 }
             }
@@ -252,7 +256,7 @@ fn find_crlf(bytes: &[u8], scanned: usize) -> Option<usize> {
 }
 
 /// How many bytes of `bytes` belong to a line that began earlier, its CRLF included.
-fn find_end(bytes: &[u8], after_cr: bool) -> Option<usize> {
+fn find_long_line_end(bytes: &[u8], after_cr: bool) -> Option<usize> {
     if after_cr && bytes.first() == Some(&b'\n') {
         return Some(1);
     }

@@ -2,16 +2,16 @@
 
 /// A protocol that is not beanstalkd's. The server must close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Foreign {
+pub enum ForeignProtocol {
     /// An HTTP request. Any web page can send one, and its body would otherwise run as commands.
     Http,
     /// A PROXY protocol header. Answering it would shift every later reply by one command.
     Proxy,
 }
 
-impl Foreign {
+impl ForeignProtocol {
     /// Classifies a line, without its CRLF, that follows `empty_lines` consecutive empty lines.
-    pub(super) fn of(line: &[u8], empty_lines: u8) -> Option<Self> {
+    pub(super) fn detect(line: &[u8], empty_lines: u8) -> Option<Self> {
         // The signature of version 2 starts with two empty lines and a line with one NUL.
         if line.starts_with(b"PROXY ") || (empty_lines >= 2 && line == b"\0") {
             return Some(Self::Proxy);

@@ -24,7 +24,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// The bound of `kick`: whatever C's `strtoul` takes, cut to its low 32 bits (protocol 2.4).
-    pub(crate) fn loose(&mut self) -> Option<u32> {
+    pub(crate) fn lenient_u32(&mut self) -> Option<u32> {
         // LF can stand inside a line because only CRLF ends one.
         while let [b' ' | b'\t' | b'\n' | 0x0B | 0x0C, rest @ ..] = self.rest {
             self.rest = rest;
@@ -45,7 +45,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Optional spaces, then as many name characters as there are (`pause-tube` alone).
-    pub(crate) fn name(&mut self) -> &'a [u8] {
+    pub(crate) fn tube_name(&mut self) -> &'a [u8] {
         self.skip_spaces();
         let end = self
             .rest
@@ -58,7 +58,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Nothing may follow, not even a space.
-    pub(crate) fn end(&self) -> Option<()> {
+    pub(crate) fn expect_end(&self) -> Option<()> {
         self.rest.is_empty().then_some(())
     }
 
@@ -70,14 +70,14 @@ impl<'a> Lexer<'a> {
 
     fn digits(&mut self) -> Option<u64> {
         let mut value = 0u64;
-        let mut any = false;
+        let mut has_digits = false;
         while let [digit @ b'0'..=b'9', rest @ ..] = self.rest {
             value = value
                 .checked_mul(10)?
                 .checked_add(u64::from(digit - b'0'))?;
-            any = true;
+            has_digits = true;
             self.rest = rest;
         }
-        any.then_some(value)
+        has_digits.then_some(value)
     }
 }

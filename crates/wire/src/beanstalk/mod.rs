@@ -6,19 +6,19 @@
 pub mod client;
 pub mod yaml;
 
-mod counted;
 mod decimal;
 mod decoder;
+mod error;
 mod foreign;
 mod lexer;
-mod line;
-mod refusal;
+mod parser;
 mod reply;
 mod request;
+mod stats_counter;
 
-pub use counted::Counted;
-pub use decoder::{Decoder, SHARED_BODY_BYTES_MIN, Step};
-pub use foreign::Foreign;
-pub use refusal::Refusal;
+pub use decoder::{DecodeStep, Decoder, SHARED_BODY_BYTES_MIN};
+pub use error::ProtocolError;
+pub use foreign::ForeignProtocol;
 pub use reply::Reply;
 pub use request::Request;
+pub use stats_counter::StatsCounter;

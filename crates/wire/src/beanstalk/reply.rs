@@ -1,7 +1,7 @@
 use bytes::{Bytes, BytesMut};
 use trellis_types::{JobId, TubeName};
 
-use super::{Refusal, decimal::put_decimal};
+use super::{ProtocolError, decimal::put_decimal};
 
 /// One answer of a server.
 ///
@@ -70,14 +70,14 @@ pub enum Reply {
     Ok(Bytes),
 }
 
-impl From<Refusal> for Reply {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::BadFormat => Self::BadFormat,
-            Refusal::UnknownCommand => Self::UnknownCommand,
-            Refusal::ExpectedCrlf => Self::ExpectedCrlf,
-            Refusal::JobTooBig => Self::JobTooBig,
-            Refusal::OutOfMemory => Self::OutOfMemory,
+impl From<ProtocolError> for Reply {
+    fn from(error: ProtocolError) -> Self {
+        match error {
+            ProtocolError::BadFormat => Self::BadFormat,
+            ProtocolError::UnknownCommand => Self::UnknownCommand,
+            ProtocolError::ExpectedCrlf => Self::ExpectedCrlf,
+            ProtocolError::JobTooBig => Self::JobTooBig,
+            ProtocolError::OutOfMemory => Self::OutOfMemory,
         }
     }
 }
@@ -105,24 +105,24 @@ impl Reply {
     /// Appends only the line, its CRLF included.
     pub fn encode_line(&self, out: &mut BytesMut) {
         match self {
-            Self::Inserted(job) => with_number(out, b"INSERTED ", job.0),
-            Self::InsertedBuried(job) => with_number(out, b"BURIED ", job.0),
+            Self::Inserted(job) => put_number_line(out, b"INSERTED ", job.0),
+            Self::InsertedBuried(job) => put_number_line(out, b"BURIED ", job.0),
             Self::Buried => out.extend_from_slice(b"BURIED\r\n"),
             Self::Using(tube) => {
                 out.extend_from_slice(b"USING ");
                 out.extend_from_slice(tube.as_str().as_bytes());
                 out.extend_from_slice(b"\r\n");
             }
-            Self::Reserved { job, body } => with_job(out, b"RESERVED ", *job, body),
+            Self::Reserved { job, body } => put_job_line(out, b"RESERVED ", *job, body),
             Self::DeadlineSoon => out.extend_from_slice(b"DEADLINE_SOON\r\n"),
             Self::TimedOut => out.extend_from_slice(b"TIMED_OUT\r\n"),
             Self::Deleted => out.extend_from_slice(b"DELETED\r\n"),
             Self::Released => out.extend_from_slice(b"RELEASED\r\n"),
             Self::Touched => out.extend_from_slice(b"TOUCHED\r\n"),
-            Self::Watching(count) => with_number(out, b"WATCHING ", *count as u64),
+            Self::Watching(count) => put_number_line(out, b"WATCHING ", *count as u64),
             Self::NotIgnored => out.extend_from_slice(b"NOT_IGNORED\r\n"),
-            Self::Found { job, body } => with_job(out, b"FOUND ", *job, body),
-            Self::Kicked(count) => with_number(out, b"KICKED ", u64::from(*count)),
+            Self::Found { job, body } => put_job_line(out, b"FOUND ", *job, body),
+            Self::Kicked(count) => put_number_line(out, b"KICKED ", u64::from(*count)),
             Self::KickedJob => out.extend_from_slice(b"KICKED\r\n"),
             Self::Paused => out.extend_from_slice(b"PAUSED\r\n"),
             Self::NotFound => out.extend_from_slice(b"NOT_FOUND\r\n"),
@@ -133,19 +133,19 @@ impl Reply {
             Self::UnknownCommand => out.extend_from_slice(b"UNKNOWN_COMMAND\r\n"),
             Self::ExpectedCrlf => out.extend_from_slice(b"EXPECTED_CRLF\r\n"),
             Self::JobTooBig => out.extend_from_slice(b"JOB_TOO_BIG\r\n"),
-            Self::Ok(yaml) => with_number(out, b"OK ", yaml.len() as u64),
+            Self::Ok(yaml) => put_number_line(out, b"OK ", yaml.len() as u64),
         }
     }
 }
 
-fn with_number(out: &mut BytesMut, word: &[u8], number: u64) {
-    out.extend_from_slice(word);
+fn put_number_line(out: &mut BytesMut, prefix: &[u8], number: u64) {
+    out.extend_from_slice(prefix);
     put_decimal(out, number);
     out.extend_from_slice(b"\r\n");
 }
 
-fn with_job(out: &mut BytesMut, word: &[u8], job: JobId, body: &Bytes) {
-    out.extend_from_slice(word);
+fn put_job_line(out: &mut BytesMut, prefix: &[u8], job: JobId, body: &Bytes) {
+    out.extend_from_slice(prefix);
     put_decimal(out, job.0);
     out.extend_from_slice(b" ");
     put_decimal(out, body.len() as u64);

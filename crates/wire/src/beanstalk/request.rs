@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 
-use super::Counted;
+use super::StatsCounter;
 
 /// One well-formed command of a client. Holding one is the proof that its line was checked.
 ///
@@ -94,30 +94,30 @@ pub enum Request {
 impl Request {
     /// The counter that this request raises, whatever its outcome; `None` for the three commands
     /// that are counted nowhere (protocol 4.5).
-    pub const fn counted(&self) -> Option<Counted> {
+    pub const fn stats_counter(&self) -> Option<StatsCounter> {
         Some(match self {
-            Self::Put { .. } => Counted::Put,
-            Self::Use(_) => Counted::Use,
-            Self::Watch(_) => Counted::Watch,
-            Self::Ignore(_) => Counted::Ignore,
-            Self::Reserve => Counted::Reserve,
-            Self::ReserveWithTimeout(_) => Counted::ReserveWithTimeout,
-            Self::Delete(_) => Counted::Delete,
-            Self::Release { .. } => Counted::Release,
-            Self::Bury { .. } => Counted::Bury,
-            Self::Touch(_) => Counted::Touch,
-            Self::Kick { .. } => Counted::Kick,
-            Self::Peek(_) => Counted::Peek,
-            Self::PeekReady => Counted::PeekReady,
-            Self::PeekDelayed => Counted::PeekDelayed,
-            Self::PeekBuried => Counted::PeekBuried,
-            Self::StatsJob(_) => Counted::StatsJob,
-            Self::StatsTube(_) => Counted::StatsTube,
-            Self::Stats => Counted::Stats,
-            Self::ListTubes => Counted::ListTubes,
-            Self::ListTubesWatched => Counted::ListTubesWatched,
-            Self::ListTubeUsed => Counted::ListTubeUsed,
-            Self::PauseTube { .. } => Counted::PauseTube,
+            Self::Put { .. } => StatsCounter::Put,
+            Self::Use(_) => StatsCounter::Use,
+            Self::Watch(_) => StatsCounter::Watch,
+            Self::Ignore(_) => StatsCounter::Ignore,
+            Self::Reserve => StatsCounter::Reserve,
+            Self::ReserveWithTimeout(_) => StatsCounter::ReserveWithTimeout,
+            Self::Delete(_) => StatsCounter::Delete,
+            Self::Release { .. } => StatsCounter::Release,
+            Self::Bury { .. } => StatsCounter::Bury,
+            Self::Touch(_) => StatsCounter::Touch,
+            Self::Kick { .. } => StatsCounter::Kick,
+            Self::Peek(_) => StatsCounter::Peek,
+            Self::PeekReady => StatsCounter::PeekReady,
+            Self::PeekDelayed => StatsCounter::PeekDelayed,
+            Self::PeekBuried => StatsCounter::PeekBuried,
+            Self::StatsJob(_) => StatsCounter::StatsJob,
+            Self::StatsTube(_) => StatsCounter::StatsTube,
+            Self::Stats => StatsCounter::Stats,
+            Self::ListTubes => StatsCounter::ListTubes,
+            Self::ListTubesWatched => StatsCounter::ListTubesWatched,
+            Self::ListTubeUsed => StatsCounter::ListTubeUsed,
+            Self::PauseTube { .. } => StatsCounter::PauseTube,
             Self::ReserveJob(_) | Self::KickJob(_) | Self::Quit => return None,
         })
     }

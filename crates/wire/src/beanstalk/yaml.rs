@@ -40,7 +40,7 @@ impl Dict {
     }
 
     /// A value that stands bare: `state`, `draining`, `id`.
-    pub fn bare(&mut self, key: &str, value: &str) -> &mut Self {
+    pub fn unquoted(&mut self, key: &str, value: &str) -> &mut Self {
         self.key(key);
         self.text(value);
         self.0.extend_from_slice(b"\n");
@@ -65,8 +65,8 @@ impl Dict {
         put_decimal(&mut self.0, micros / 1_000_000);
         let mut rest = micros % 1_000_000;
         let mut decimals = *b".000000";
-        for place in decimals[1..].iter_mut().rev() {
-            *place = b'0' + (rest % 10) as u8;
+        for digit in decimals[1..].iter_mut().rev() {
+            *digit = b'0' + (rest % 10) as u8;
             rest /= 10;
         }
         self.0.extend_from_slice(&decimals);
@@ -85,10 +85,10 @@ impl Dict {
     }
 
     fn text(&mut self, value: &str) {
-        if value.bytes().any(breaks_the_line) {
+        if value.bytes().any(is_unsafe_byte) {
             let safe = value
                 .bytes()
-                .map(|byte| if breaks_the_line(byte) { b'?' } else { byte });
+                .map(|byte| if is_unsafe_byte(byte) { b'?' } else { byte });
             self.0.extend(safe);
         } else {
             self.0.extend_from_slice(value.as_bytes());
@@ -96,7 +96,7 @@ impl Dict {
     }
 }
 
-fn breaks_the_line(byte: u8) -> bool {
+fn is_unsafe_byte(byte: u8) -> bool {
     byte < b' ' || byte == b'"'
 }
 
@@ -132,11 +132,11 @@ mod tests {
 
     /// Protocol 7.5, word for word.
     #[test]
-    fn the_examples_of_the_protocol() {
+    fn output_matches_the_protocol_examples() {
         let mut job = Dict::new();
         job.number("id", 1)
             .quoted("tube", "default")
-            .bare("state", "ready");
+            .unquoted("state", "ready");
         for key in ["pri", "age", "delay"] {
             job.number(key, 0);
         }
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn no_value_can_break_its_line() {
+    fn quotes_and_newlines_in_a_value_are_replaced() {
         let text = Dict::new().quoted("hostname", "a\"b\nc").finish();
         assert_eq!(text, "---\nhostname: \"a?b?c\"\n");
     }

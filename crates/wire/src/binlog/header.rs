@@ -48,32 +48,32 @@ pub enum State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
     /// Bytes of the length of a tube's name.
-    pub(super) name_length: usize,
-    pub(super) header: usize,
+    pub(super) name_length_bytes: usize,
+    pub(super) header_bytes: usize,
     /// Nanoseconds in a unit of time.
-    unit: u64,
+    time_unit_ns: u64,
 }
 
 pub(super) const VERSION_7: Layout = Layout {
-    name_length: 4,
-    header: 80,
-    unit: 1,
+    name_length_bytes: 4,
+    header_bytes: 80,
+    time_unit_ns: 1,
 };
 
 pub(super) const VERSION_5: Layout = Layout {
-    name_length: 8,
-    header: 77,
-    unit: 1_000,
+    name_length_bytes: 8,
+    header_bytes: 77,
+    time_unit_ns: 1_000,
 };
 
 /// Where a header has its state; what follows is only filling.
-pub(super) const STATE_AT: usize = 76;
+pub(super) const STATE_OFFSET: usize = 76;
 
 impl Layout {
     /// Reads a header; `None` if no beanstalkd would write it.
-    pub(super) fn header(self, bytes: &[u8]) -> Option<Header> {
-        let time = |at| u64_at(bytes, at)?.checked_mul(self.unit);
-        let state = match bytes.get(STATE_AT)? {
+    pub(super) fn parse_header(self, bytes: &[u8]) -> Option<Header> {
+        let time = |offset| u64_at(bytes, offset)?.checked_mul(self.time_unit_ns);
+        let state = match bytes.get(STATE_OFFSET)? {
             0 => State::Deleted,
             // A reservation ends with the server.
             1 | 2 => State::Ready,
@@ -96,30 +96,30 @@ impl Layout {
             kicks: u32_at(bytes, 72)?,
             state,
         };
-        let is_sound = header.job.0 > 0 && is_ttr(header.ttr_ns) && header.created_ns > 0;
-        is_sound.then_some(header)
+        let is_valid = header.job.0 > 0 && is_valid_ttr(header.ttr_ns) && header.created_ns > 0;
+        is_valid.then_some(header)
     }
 
     /// Whether a header of a 32-bit machine stands here, where eight-byte numbers need not begin at a multiple of eight.
-    pub(super) fn is_packed(self, bytes: &[u8]) -> bool {
-        let ttr = u64_at(bytes, 20).and_then(|ttr| ttr.checked_mul(self.unit));
+    pub(super) fn is_32_bit_header(self, bytes: &[u8]) -> bool {
+        let ttr = u64_at(bytes, 20).and_then(|ttr| ttr.checked_mul(self.time_unit_ns));
         let state = bytes.get(68);
-        ttr.is_some_and(is_ttr) && state.is_some_and(|state| (1..=4).contains(state))
+        ttr.is_some_and(is_valid_ttr) && state.is_some_and(|state| (1..=4).contains(state))
     }
 }
 
 /// Clients give it in whole seconds, at least one and at most 2^32-1.
-fn is_ttr(ns: u64) -> bool {
+fn is_valid_ttr(ns: u64) -> bool {
     const SECOND: u64 = 1_000_000_000;
     ns.is_multiple_of(SECOND) && (1..=u64::from(u32::MAX)).contains(&(ns / SECOND))
 }
 
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    let four = bytes.get(at..at.checked_add(4)?)?;
-    Some(u32::from_le_bytes(four.try_into().ok()?))
+pub(super) fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    let field = bytes.get(offset..offset.checked_add(4)?)?;
+    Some(u32::from_le_bytes(field.try_into().ok()?))
 }
 
-pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    let eight = bytes.get(at..at.checked_add(8)?)?;
-    Some(u64::from_le_bytes(eight.try_into().ok()?))
+pub(super) fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    let field = bytes.get(offset..offset.checked_add(8)?)?;
+    Some(u64::from_le_bytes(field.try_into().ok()?))
 }

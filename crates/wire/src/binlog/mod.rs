@@ -18,7 +18,7 @@ mod encode;
 mod header;
 mod replay;
 
-pub use decoder::{Decoder, End, Fault, Record};
+pub use decoder::{BinlogError, Decoder, FileEnd, Record};
 pub use encode::{encode_job, encode_version};
 pub use header::{Header, State};
-pub use replay::{Logged, Replay};
+pub use replay::{LoggedJob, Replay};

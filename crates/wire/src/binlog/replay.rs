@@ -7,15 +7,15 @@ use super::{Header, State};
 /// What a folder says when all its records have been read in order. `P` is where a body is.
 #[derive(Clone, Debug)]
 pub struct Replay<P> {
-    jobs: BTreeMap<JobId, Logged<P>>,
+    jobs: BTreeMap<JobId, LoggedJob<P>>,
     /// Jobs that live by their last record, and whose full record was never read.
-    bodiless: BTreeSet<JobId>,
+    without_body: BTreeSet<JobId>,
     records: u64,
 }
 
 /// A job that a restarted beanstalkd would have.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Logged<P> {
+pub struct LoggedJob<P> {
     /// From its last record.
     pub header: Header,
     /// Its tube.
@@ -30,7 +30,7 @@ impl<P> Default for Replay<P> {
     fn default() -> Self {
         Self {
             jobs: BTreeMap::new(),
-            bodiless: BTreeSet::new(),
+            without_body: BTreeSet::new(),
             records: 0,
         }
     }
@@ -38,49 +38,49 @@ impl<P> Default for Replay<P> {
 
 impl<P> Replay<P> {
     /// Takes in the next record; a full one comes with its tube and the place of its body.
-    pub fn record(&mut self, header: Header, full: Option<(TubeName, P)>) {
+    pub fn apply(&mut self, header: Header, full: Option<(TubeName, P)>) {
         self.records += 1;
         let (job, order) = (header.job, self.records);
         if header.state == State::Deleted {
             self.jobs.remove(&job);
-            self.bodiless.remove(&job);
+            self.without_body.remove(&job);
             return;
         }
         if let Some((tube, body)) = full {
-            self.bodiless.remove(&job);
-            let logged = Logged {
+            self.without_body.remove(&job);
+            let logged_job = LoggedJob {
                 header,
                 tube,
                 body,
                 order,
             };
-            self.jobs.insert(job, logged);
+            self.jobs.insert(job, logged_job);
             return;
         }
         match self.jobs.get_mut(&job) {
-            Some(logged) => {
-                let body_bytes = logged.header.body_bytes;
-                logged.header = Header {
+            Some(logged_job) => {
+                let body_bytes = logged_job.header.body_bytes;
+                logged_job.header = Header {
                     body_bytes,
                     ..header
                 };
-                logged.order = order;
+                logged_job.order = order;
             }
             // Its full record was in a file that is gone, since the job was deleted or written anew later on.
             None => {
-                self.bodiless.insert(job);
+                self.without_body.insert(job);
             }
         }
     }
 
     /// All jobs, by id.
-    pub fn into_jobs(self) -> impl Iterator<Item = Logged<P>> {
+    pub fn into_jobs(self) -> impl Iterator<Item = LoggedJob<P>> {
         self.jobs.into_values()
     }
 
     /// How many jobs are known to be missing: no record deletes them, and none that was read has their body.
-    pub fn missing(&self) -> usize {
-        self.bodiless.len()
+    pub fn missing_jobs(&self) -> usize {
+        self.without_body.len()
     }
 }
 
@@ -109,31 +109,31 @@ mod tests {
     }
 
     #[test]
-    fn the_last_record_of_a_job_counts() {
+    fn the_last_record_of_a_job_wins() {
         let mut replay = Replay::default();
-        let full = |place| Some((TubeName::default_tube(), place));
-        replay.record(header(1, State::Ready), full('a'));
-        replay.record(header(2, State::Ready), full('b'));
-        replay.record(header(3, State::Ready), full('c'));
-        replay.record(header(3, State::Buried), None);
-        replay.record(header(2, State::Deleted), None);
-        replay.record(header(1, State::Buried), None);
+        let full = |location| Some((TubeName::default_tube(), location));
+        replay.apply(header(1, State::Ready), full('a'));
+        replay.apply(header(2, State::Ready), full('b'));
+        replay.apply(header(3, State::Ready), full('c'));
+        replay.apply(header(3, State::Buried), None);
+        replay.apply(header(2, State::Deleted), None);
+        replay.apply(header(1, State::Buried), None);
         // Written anew into a later file.
-        replay.record(header(3, State::Buried), full('d'));
+        replay.apply(header(3, State::Buried), full('d'));
         // The full record was in a file that is gone: deleted later, so nothing is missing.
-        replay.record(header(4, State::Ready), None);
-        replay.record(header(4, State::Deleted), None);
-        assert_eq!(replay.missing(), 0);
-        replay.record(header(5, State::Delayed), None);
-        assert_eq!(replay.missing(), 1);
+        replay.apply(header(4, State::Ready), None);
+        replay.apply(header(4, State::Deleted), None);
+        assert_eq!(replay.missing_jobs(), 0);
+        replay.apply(header(5, State::Delayed), None);
+        assert_eq!(replay.missing_jobs(), 1);
 
         let jobs: Vec<_> = replay.into_jobs().collect();
-        let seen: Vec<_> = jobs
+        let summary: Vec<_> = jobs
             .iter()
-            .map(|it| (it.header.job.0, it.header.state, it.body, it.order))
+            .map(|job| (job.header.job.0, job.header.state, job.body, job.order))
             .collect();
         assert_eq!(
-            seen,
+            summary,
             [(1, State::Buried, 'a', 6), (3, State::Buried, 'd', 7)]
         );
     }

@@ -1,16 +1,16 @@
 //! Which counter a line raises: edges 101 and 128.
 
-use trellis_wire::beanstalk::{Counted, Refusal, Step};
+use trellis_wire::beanstalk::{DecodeStep, ProtocolError, StatsCounter};
 
 use crate::*;
 
 #[test]
-fn edge_101_a_bad_name_with_a_good_number_counts_as_pause_tube() {
+fn edge_101_an_invalid_name_with_a_valid_delay_counts_as_pause_tube() {
     assert_eq!(
-        line("pause-tube -a 0"),
-        refuse(Refusal::BadFormat, Some(Counted::PauseTube))
+        decode_line("pause-tube -a 0"),
+        error_step(ProtocolError::BadFormat, Some(StatsCounter::PauseTube))
     );
-    all(
+    assert_all_decode_to(
         &["pause-tube -a x", "pause-tube , 0", "pause-tube  0"],
         bad_format,
     );
@@ -18,41 +18,44 @@ fn edge_101_a_bad_name_with_a_good_number_counts_as_pause_tube() {
 
 /// Also edges 98 and 93: three commands are counted nowhere.
 #[test]
-fn edge_128_every_request_names_its_own_counter() {
-    for (text, counted) in [
-        ("peek 1", Some(Counted::Peek)),
-        ("peek-ready", Some(Counted::PeekReady)),
-        ("peek-delayed", Some(Counted::PeekDelayed)),
-        ("peek-buried", Some(Counted::PeekBuried)),
-        ("reserve", Some(Counted::Reserve)),
-        ("reserve-with-timeout 0", Some(Counted::ReserveWithTimeout)),
-        ("delete 1", Some(Counted::Delete)),
-        ("release 1 0 0", Some(Counted::Release)),
-        ("use a", Some(Counted::Use)),
-        ("watch a", Some(Counted::Watch)),
-        ("ignore a", Some(Counted::Ignore)),
-        ("bury 1 0", Some(Counted::Bury)),
-        ("kick 1", Some(Counted::Kick)),
-        ("touch 1", Some(Counted::Touch)),
-        ("stats", Some(Counted::Stats)),
-        ("stats-job 1", Some(Counted::StatsJob)),
-        ("stats-tube a", Some(Counted::StatsTube)),
-        ("list-tubes", Some(Counted::ListTubes)),
-        ("list-tube-used", Some(Counted::ListTubeUsed)),
-        ("list-tubes-watched", Some(Counted::ListTubesWatched)),
-        ("pause-tube a 0", Some(Counted::PauseTube)),
+fn edge_128_each_request_maps_to_its_counter() {
+    for (text, counter) in [
+        ("peek 1", Some(StatsCounter::Peek)),
+        ("peek-ready", Some(StatsCounter::PeekReady)),
+        ("peek-delayed", Some(StatsCounter::PeekDelayed)),
+        ("peek-buried", Some(StatsCounter::PeekBuried)),
+        ("reserve", Some(StatsCounter::Reserve)),
+        (
+            "reserve-with-timeout 0",
+            Some(StatsCounter::ReserveWithTimeout),
+        ),
+        ("delete 1", Some(StatsCounter::Delete)),
+        ("release 1 0 0", Some(StatsCounter::Release)),
+        ("use a", Some(StatsCounter::Use)),
+        ("watch a", Some(StatsCounter::Watch)),
+        ("ignore a", Some(StatsCounter::Ignore)),
+        ("bury 1 0", Some(StatsCounter::Bury)),
+        ("kick 1", Some(StatsCounter::Kick)),
+        ("touch 1", Some(StatsCounter::Touch)),
+        ("stats", Some(StatsCounter::Stats)),
+        ("stats-job 1", Some(StatsCounter::StatsJob)),
+        ("stats-tube a", Some(StatsCounter::StatsTube)),
+        ("list-tubes", Some(StatsCounter::ListTubes)),
+        ("list-tube-used", Some(StatsCounter::ListTubeUsed)),
+        ("list-tubes-watched", Some(StatsCounter::ListTubesWatched)),
+        ("pause-tube a 0", Some(StatsCounter::PauseTube)),
         ("kick-job 1", None),
         ("reserve-job 1", None),
         ("quit", None),
     ] {
-        let Step::Request(request) = line(text) else {
+        let DecodeStep::Request(request) = decode_line(text) else {
             panic!("{text} was refused")
         };
-        assert_eq!(request.counted(), counted, "{text}");
-        if let Some(counted) = counted {
-            assert_eq!(Counted::ALL[counted.index()], counted);
-            let word = text.split(' ').next().unwrap_or_default();
-            assert_eq!(counted.key(), format!("cmd-{word}"));
+        assert_eq!(request.stats_counter(), counter, "{text}");
+        if let Some(counter) = counter {
+            assert_eq!(StatsCounter::ALL[counter.index()], counter);
+            let command = text.split(' ').next().unwrap_or_default();
+            assert_eq!(counter.key(), format!("cmd-{command}"));
         }
     }
 }

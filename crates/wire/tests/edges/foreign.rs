@@ -1,19 +1,25 @@
 //! Connections that start with another protocol.
 
-use trellis_wire::beanstalk::{Decoder, Foreign, Step};
+use trellis_wire::beanstalk::{DecodeStep, Decoder, ForeignProtocol};
 
-use crate::{BODY_BYTES_MAX, drain, said};
+use crate::{BODY_BYTES_MAX, decode_all, drain};
 
 #[test]
 fn another_protocol_is_recognized_before_any_command_however_it_is_split() {
     let long_url = format!("POST /{} HTTP/1.1\r\nhOST: a\r\n\r\n", "x".repeat(500));
     for (start, expected) in [
-        (&b"POST / HTTP/1.1\r\n"[..], Foreign::Http),
-        (b"use /a HTTP/1.0\r\n", Foreign::Http),
-        (b"PRI * HTTP/2.0\r\n", Foreign::Http),
-        (long_url.as_bytes(), Foreign::Http),
-        (b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n", Foreign::Proxy),
-        (b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0\r\n", Foreign::Proxy),
+        (&b"POST / HTTP/1.1\r\n"[..], ForeignProtocol::Http),
+        (b"use /a HTTP/1.0\r\n", ForeignProtocol::Http),
+        (b"PRI * HTTP/2.0\r\n", ForeignProtocol::Http),
+        (long_url.as_bytes(), ForeignProtocol::Http),
+        (
+            b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n",
+            ForeignProtocol::Proxy,
+        ),
+        (
+            b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0\r\n",
+            ForeignProtocol::Proxy,
+        ),
     ] {
         let input = [start, b"delete 1\r\n"].concat();
         for size in [1, 7, input.len()] {
@@ -22,10 +28,15 @@ fn another_protocol_is_recognized_before_any_command_however_it_is_split() {
                 decoder.feed(chunk);
                 drain(&mut decoder)
             });
-            let rest: Vec<Step> = steps
-                .skip_while(|step| matches!(step, Step::Refuse { .. }))
+            let rest: Vec<DecodeStep> = steps
+                .skip_while(|step| matches!(step, DecodeStep::Error { .. }))
                 .collect();
-            assert_eq!(rest, [Step::Foreign(expected)], "{}", start.escape_ascii());
+            assert_eq!(
+                rest,
+                [DecodeStep::Foreign(expected)],
+                "{}",
+                start.escape_ascii()
+            );
         }
     }
 }
@@ -38,8 +49,10 @@ fn a_client_that_has_sent_a_command_is_never_mistaken_for_another_protocol() {
         b"use a\r\nput x\r\nGET / HTTP/1.1\r\nPROXY UNKNOWN\r\n",
         b"\r\nnonsense\r\n\r\n\0\r\n",
     ] {
-        let steps = said(input);
-        let is_foreign = steps.iter().any(|step| matches!(step, Step::Foreign(_)));
+        let steps = decode_all(input);
+        let is_foreign = steps
+            .iter()
+            .any(|step| matches!(step, DecodeStep::Foreign(_)));
         assert!(!steps.is_empty() && !is_foreign, "{steps:?}");
     }
 }

@@ -1,34 +1,38 @@
 //! Lines, words and numbers: edges 1 to 30.
 
 use trellis_types::{JobId, Priority, Seconds, TubeName};
-use trellis_wire::beanstalk::{Decoder, Request, Step};
+use trellis_wire::beanstalk::{DecodeStep, Decoder, Request};
 
 use crate::*;
 
 #[test]
 fn edge_1_an_empty_line_is_an_unknown_command() {
-    assert_eq!(line(""), unknown());
+    assert_eq!(decode_line(""), unknown_command());
 }
 
 #[test]
-fn edge_2_a_line_of_222_characters_is_still_looked_up() {
-    assert_eq!(line(&"x".repeat(222)), unknown());
+fn edge_2_a_line_of_222_characters_is_still_parsed() {
+    assert_eq!(decode_line(&"x".repeat(222)), unknown_command());
 }
 
 #[test]
 fn edge_3_a_longer_line_gets_one_bad_format_and_the_next_works() {
     for length in [224, 225, 10_000] {
         let text = format!("{}\r\nlist-tube-used\r\n", "x".repeat(length));
-        assert_eq!(said(text.as_bytes()), [bad_format(), used()], "{length}");
+        assert_eq!(
+            decode_all(text.as_bytes()),
+            [bad_format(), list_tube_used()],
+            "{length}"
+        );
     }
 }
 
 #[test]
-fn edge_4_a_too_long_line_is_not_answered_and_not_kept_while_it_goes_on() {
+fn edge_4_an_overlong_line_is_discarded_and_reported_at_its_end() {
     let mut decoder = Decoder::new(BODY_BYTES_MAX);
     for _ in 0..1_000 {
         decoder.feed(&[b'x'; 1_000]);
-        assert_eq!(decoder.step(), Step::NeedMore);
+        assert_eq!(decoder.step(), DecodeStep::NeedMore);
         assert!(
             decoder.buffered() < 224,
             "{} bytes kept",
@@ -44,26 +48,30 @@ fn edge_4_a_too_long_line_is_not_answered_and_not_kept_while_it_goes_on() {
 fn edge_5_a_cr_on_a_multiple_of_224_ends_the_line_like_any_other() {
     for length in [223, 447, 671] {
         let text = format!("{}\r\nlist-tube-used\r\n", "x".repeat(length));
-        assert_eq!(said(text.as_bytes()), [bad_format(), used()], "{length}");
+        assert_eq!(
+            decode_all(text.as_bytes()),
+            [bad_format(), list_tube_used()],
+            "{length}"
+        );
     }
 }
 
 #[test]
 fn edge_6_a_bare_lf_does_not_end_a_line() {
-    assert_eq!(said(b"list-tube-used\n"), []);
-    assert_eq!(said(b"list-tube-used\n\r\n"), [bad_format()]);
+    assert_eq!(decode_all(b"list-tube-used\n"), []);
+    assert_eq!(decode_all(b"list-tube-used\n\r\n"), [bad_format()]);
 }
 
 /// The original stalls here until 224 bytes have piled up; we do not copy that.
 #[test]
 fn edge_7_a_lone_cr_does_not_stall_the_connection() {
     assert_eq!(
-        said(b"use a\rb\r\nlist-tube-used\r\n"),
-        [bad_format(), used()]
+        decode_all(b"use a\rb\r\nlist-tube-used\r\n"),
+        [bad_format(), list_tube_used()]
     );
     assert_eq!(
-        said(b"list-tube-used\r\r\nlist-tube-used\r\n"),
-        [bad_format(), used()]
+        decode_all(b"list-tube-used\r\r\nlist-tube-used\r\n"),
+        [bad_format(), list_tube_used()]
     );
 }
 
@@ -72,50 +80,57 @@ fn edge_8_a_command_may_come_one_byte_at_a_time() {
     let mut decoder = Decoder::new(BODY_BYTES_MAX);
     for byte in b"list-tube-used\r" {
         decoder.feed(&[*byte]);
-        assert_eq!(decoder.step(), Step::NeedMore);
+        assert_eq!(decoder.step(), DecodeStep::NeedMore);
     }
     decoder.feed(b"\n");
-    assert_eq!(decoder.step(), used());
+    assert_eq!(decoder.step(), list_tube_used());
 }
 
 #[test]
-fn edge_9_a_nul_is_a_bad_format_before_the_word_is_looked_at() {
-    all(&["use a\0b", "\0", "nosuch\0", "quit\0"], bad_format);
+fn edge_9_a_nul_is_a_bad_format_whatever_the_command() {
+    assert_all_decode_to(&["use a\0b", "\0", "nosuch\0", "quit\0"], bad_format);
 }
 
 #[test]
 fn edge_10_a_put_line_with_a_nul_leaves_its_body_as_a_command() {
-    assert_eq!(said(b"put 0 0 1 1\0\r\na\r\n"), [bad_format(), unknown()]);
+    assert_eq!(
+        decode_all(b"put 0 0 1 1\0\r\na\r\n"),
+        [bad_format(), unknown_command()]
+    );
 }
 
 #[test]
-fn edge_11_words_are_lower_case_and_start_in_column_0() {
-    all(
+fn edge_11_commands_are_lowercase_and_start_in_column_0() {
+    assert_all_decode_to(
         &[
             "LIST-TUBE-USED",
             "Use a",
             " list-tube-used",
             "\tlist-tube-used",
         ],
-        unknown,
+        unknown_command,
     );
 }
 
 #[test]
-fn edge_12_a_word_with_arguments_needs_its_space() {
-    let words = [
+fn edge_12_a_command_with_arguments_needs_its_space() {
+    let commands = [
         "put", "use", "watch", "ignore", "delete", "release", "bury", "touch", "kick", "kick-job",
         "peek",
     ];
-    all(&words, unknown);
-    for word in words {
-        assert_eq!(line(&format!("{word} ")), bad_format(), "{word}");
+    assert_all_decode_to(&commands, unknown_command);
+    for command in commands {
+        assert_eq!(
+            decode_line(&format!("{command} ")),
+            bad_format(),
+            "{command}"
+        );
     }
 }
 
 #[test]
-fn edge_13_a_longer_word_without_its_space_is_the_shorter_one_with_a_tail() {
-    all(
+fn edge_13_a_command_name_with_trailing_bytes_is_a_bad_format() {
+    assert_all_decode_to(
         &[
             "reserve-with-timeout",
             "reserve-job",
@@ -131,14 +146,14 @@ fn edge_13_a_longer_word_without_its_space_is_the_shorter_one_with_a_tail() {
 }
 
 #[test]
-fn edge_14_words_that_are_almost_words() {
-    all(&["list-tube", "peek-foo"], unknown);
-    assert_eq!(line("pause-tube"), bad_format());
+fn edge_14_incomplete_commands_are_rejected() {
+    assert_all_decode_to(&["list-tube", "peek-foo"], unknown_command);
+    assert_eq!(decode_line("pause-tube"), bad_format());
 }
 
 #[test]
-fn edge_15_words_without_arguments_take_none() {
-    all(
+fn edge_15_commands_without_arguments_reject_trailing_bytes() {
+    assert_all_decode_to(
         &[
             "stats ",
             "reserve ",
@@ -155,44 +170,57 @@ fn edge_15_words_without_arguments_take_none() {
 
 #[test]
 fn edge_16_quit_is_matched_by_prefix() {
-    all(&["quit", "quitx", "quit now"], || {
-        Step::Request(Request::Quit)
+    assert_all_decode_to(&["quit", "quitx", "quit now"], || {
+        DecodeStep::Request(Request::Quit)
     });
 }
 
 #[test]
 fn edge_17_pipelined_commands_come_in_order() {
     assert_eq!(
-        said(b"list-tube-used\r\nquit\r\nlist-tube-used\r\n"),
-        [used(), Step::Request(Request::Quit), used()],
-        "what stands behind the quit is the caller's to drop"
+        decode_all(b"list-tube-used\r\nquit\r\nlist-tube-used\r\n"),
+        [
+            list_tube_used(),
+            DecodeStep::Request(Request::Quit),
+            list_tube_used()
+        ],
+        "the caller, not the decoder, drops the commands after a quit"
     );
 }
 
 #[test]
 fn edge_19_extra_spaces_and_leading_zeros_are_accepted() {
-    assert_eq!(line("delete  1"), Step::Request(Request::Delete(JobId(1))));
-    assert_eq!(line("peek 0001"), Step::Request(Request::Peek(JobId(1))));
     assert_eq!(
-        line("release  1   2  3"),
-        Step::Request(Request::Release {
+        decode_line("delete  1"),
+        DecodeStep::Request(Request::Delete(JobId(1)))
+    );
+    assert_eq!(
+        decode_line("peek 0001"),
+        DecodeStep::Request(Request::Peek(JobId(1)))
+    );
+    assert_eq!(
+        decode_line("release  1   2  3"),
+        DecodeStep::Request(Request::Release {
             job: JobId(1),
             priority: Priority(2),
             delay: Seconds(3)
         })
     );
-    assert_eq!(said(b"put   0   0  1    1\r\na\r\n"), [put(0, 0, 1, b"a")]);
+    assert_eq!(
+        decode_all(b"put   0   0  1    1\r\na\r\n"),
+        [put(0, 0, 1, b"a")]
+    );
 }
 
 #[test]
-fn edge_20_a_tab_is_no_separator() {
-    assert_eq!(line("use\ta"), unknown());
-    all(&["put 0\t0 1 1", "pause-tube default\t0"], bad_format);
+fn edge_20_a_tab_is_not_a_separator() {
+    assert_eq!(decode_line("use\ta"), unknown_command());
+    assert_all_decode_to(&["put 0\t0 1 1", "pause-tube default\t0"], bad_format);
 }
 
 #[test]
-fn edge_21_id_commands_take_nothing_more() {
-    all(
+fn edge_21_job_commands_reject_trailing_bytes() {
+    assert_all_decode_to(
         &[
             "delete 1 ",
             "delete 1 2",
@@ -209,8 +237,8 @@ fn edge_21_id_commands_take_nothing_more() {
 }
 
 #[test]
-fn edge_22_missing_arguments() {
-    all(
+fn edge_22_a_missing_argument_is_a_bad_format() {
+    assert_all_decode_to(
         &[
             "bury 1",
             "release 1",
@@ -223,8 +251,8 @@ fn edge_22_missing_arguments() {
 }
 
 #[test]
-fn edge_23_no_signs_decimals_hex_or_exponents() {
-    all(
+fn edge_23_signs_decimals_hex_and_exponents_are_rejected() {
+    assert_all_decode_to(
         &[
             "peek -1",
             "peek +1",
@@ -242,37 +270,43 @@ fn edge_23_no_signs_decimals_hex_or_exponents() {
 #[test]
 fn edge_24_job_ids_are_64_bit() {
     assert_eq!(
-        line("peek 18446744073709551615"),
-        Step::Request(Request::Peek(JobId(u64::MAX)))
+        decode_line("peek 18446744073709551615"),
+        DecodeStep::Request(Request::Peek(JobId(u64::MAX)))
     );
-    assert_eq!(line("peek 18446744073709551616"), bad_format());
-    assert_eq!(line("peek 0"), Step::Request(Request::Peek(JobId(0))));
-    assert_eq!(line("delete 0"), Step::Request(Request::Delete(JobId(0))));
+    assert_eq!(decode_line("peek 18446744073709551616"), bad_format());
+    assert_eq!(
+        decode_line("peek 0"),
+        DecodeStep::Request(Request::Peek(JobId(0)))
+    );
+    assert_eq!(
+        decode_line("delete 0"),
+        DecodeStep::Request(Request::Delete(JobId(0)))
+    );
 }
 
 #[test]
 fn edge_25_the_other_numbers_are_32_bit() {
-    let most = u32::MAX;
+    let max = u32::MAX;
     assert_eq!(
-        said(b"put 4294967295 4294967295 4294967295 0\r\n\r\n"),
-        [put(most, most, most, b"")]
+        decode_all(b"put 4294967295 4294967295 4294967295 0\r\n\r\n"),
+        [put(max, max, max, b"")]
     );
     assert_eq!(
-        line("release 1 4294967295 4294967295"),
-        Step::Request(Request::Release {
+        decode_line("release 1 4294967295 4294967295"),
+        DecodeStep::Request(Request::Release {
             job: JobId(1),
-            priority: Priority(most),
-            delay: Seconds(most)
+            priority: Priority(max),
+            delay: Seconds(max)
         })
     );
     assert_eq!(
-        line("pause-tube default 4294967295"),
-        Step::Request(Request::PauseTube {
+        decode_line("pause-tube default 4294967295"),
+        DecodeStep::Request(Request::PauseTube {
             tube: TubeName::default_tube(),
-            delay: Seconds(most)
+            delay: Seconds(max)
         })
     );
-    all(
+    assert_all_decode_to(
         &[
             "put 4294967296 0 1 1",
             "put 0 4294967296 1 1",
@@ -291,13 +325,13 @@ fn edge_25_the_other_numbers_are_32_bit() {
 fn edge_26_a_reserve_timeout_has_31_bits() {
     for seconds in [0, 2_147_483_647] {
         assert_eq!(
-            line(&format!("reserve-with-timeout {seconds}")),
-            Step::Request(Request::ReserveWithTimeout(Seconds(seconds)))
+            decode_line(&format!("reserve-with-timeout {seconds}")),
+            DecodeStep::Request(Request::ReserveWithTimeout(Seconds(seconds)))
         );
     }
     for bad in ["2147483648", "4294967296", "-1", "+0", "x"] {
         assert_eq!(
-            line(&format!("reserve-with-timeout {bad}")),
+            decode_line(&format!("reserve-with-timeout {bad}")),
             bad_format(),
             "{bad}"
         );
@@ -305,15 +339,15 @@ fn edge_26_a_reserve_timeout_has_31_bits() {
 }
 
 #[test]
-fn edge_27_what_follows_a_reserve_timeout_is_ignored() {
-    all(
+fn edge_27_bytes_after_a_reserve_timeout_are_ignored() {
+    assert_all_decode_to(
         &["reserve-with-timeout 0x", "reserve-with-timeout 0 5"],
-        || Step::Request(Request::ReserveWithTimeout(Seconds(0))),
+        || DecodeStep::Request(Request::ReserveWithTimeout(Seconds(0))),
     );
 }
 
 #[test]
-fn edge_28_kick_reads_its_bound_loosely() {
+fn edge_28_kick_parses_its_bound_leniently() {
     for (text, bound) in [
         ("2junk", 2),
         ("+1", 1),
@@ -323,19 +357,19 @@ fn edge_28_kick_reads_its_bound_loosely() {
         ("1 2 3", 1),
     ] {
         assert_eq!(
-            line(&format!("kick {text}")),
-            Step::Request(Request::Kick { bound }),
+            decode_line(&format!("kick {text}")),
+            DecodeStep::Request(Request::Kick { bound }),
             "{text}"
         );
     }
-    all(
+    assert_all_decode_to(
         &["kick x", "kick 18446744073709551616", "kick -", "kick +-1"],
         bad_format,
     );
 }
 
 #[test]
-fn edge_29_a_kick_bound_is_cut_to_32_bits_after_its_sign() {
+fn edge_29_a_kick_bound_is_negated_then_truncated_to_32_bits() {
     for (text, bound) in [
         ("4294967297", 1),
         ("4294967296", 0),
@@ -344,8 +378,8 @@ fn edge_29_a_kick_bound_is_cut_to_32_bits_after_its_sign() {
         ("18446744073709551615", u32::MAX),
     ] {
         assert_eq!(
-            line(&format!("kick {text}")),
-            Step::Request(Request::Kick { bound }),
+            decode_line(&format!("kick {text}")),
+            DecodeStep::Request(Request::Kick { bound }),
             "{text}"
         );
     }
@@ -355,14 +389,14 @@ fn edge_29_a_kick_bound_is_cut_to_32_bits_after_its_sign() {
 fn edge_30_pause_tube_needs_no_space() {
     for text in ["pause-tubedefault 0", "pause-tube   default   0"] {
         assert_eq!(
-            line(text),
-            Step::Request(Request::PauseTube {
+            decode_line(text),
+            DecodeStep::Request(Request::PauseTube {
                 tube: tube("default"),
                 delay: Seconds(0)
             })
         );
     }
-    all(
+    assert_all_decode_to(
         &[
             "pause-tube default 0 ",
             "pause-tube default 0 1",

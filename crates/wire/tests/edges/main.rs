@@ -7,55 +7,55 @@ mod foreign;
 mod lines;
 
 use trellis_types::{Priority, Seconds, TubeName};
-use trellis_wire::beanstalk::{Counted, Decoder, Refusal, Request, Step};
+use trellis_wire::beanstalk::{DecodeStep, Decoder, ProtocolError, Request, StatsCounter};
 
 pub(crate) const BODY_BYTES_MAX: u32 = 65_535;
 
 /// Everything that `bytes` say to a fresh connection, until more is needed.
-pub(crate) fn said(bytes: &[u8]) -> Vec<Step> {
+pub(crate) fn decode_all(bytes: &[u8]) -> Vec<DecodeStep> {
     let mut decoder = Decoder::new(BODY_BYTES_MAX);
     decoder.feed(bytes);
     drain(&mut decoder)
 }
 
-pub(crate) fn drain(decoder: &mut Decoder) -> Vec<Step> {
+pub(crate) fn drain(decoder: &mut Decoder) -> Vec<DecodeStep> {
     let mut steps = Vec::new();
     loop {
         match decoder.step() {
-            Step::NeedMore => return steps,
+            DecodeStep::NeedMore => return steps,
             step => steps.push(step),
         }
     }
 }
 
-pub(crate) fn line(text: &str) -> Step {
-    let mut steps = said(format!("{text}\r\n").as_bytes());
-    assert_eq!(steps.len(), 1, "{text:?} said {steps:?}");
+pub(crate) fn decode_line(text: &str) -> DecodeStep {
+    let mut steps = decode_all(format!("{text}\r\n").as_bytes());
+    assert_eq!(steps.len(), 1, "{text:?} decoded to {steps:?}");
     steps.remove(0)
 }
 
-pub(crate) fn refuse(refusal: Refusal, counts: Option<Counted>) -> Step {
-    Step::Refuse { refusal, counts }
+pub(crate) fn error_step(error: ProtocolError, counter: Option<StatsCounter>) -> DecodeStep {
+    DecodeStep::Error { error, counter }
 }
 
-pub(crate) fn bad_format() -> Step {
-    refuse(Refusal::BadFormat, None)
+pub(crate) fn bad_format() -> DecodeStep {
+    error_step(ProtocolError::BadFormat, None)
 }
 
-pub(crate) fn unknown() -> Step {
-    refuse(Refusal::UnknownCommand, None)
+pub(crate) fn unknown_command() -> DecodeStep {
+    error_step(ProtocolError::UnknownCommand, None)
 }
 
-pub(crate) fn used() -> Step {
-    Step::Request(Request::ListTubeUsed)
+pub(crate) fn list_tube_used() -> DecodeStep {
+    DecodeStep::Request(Request::ListTubeUsed)
 }
 
 pub(crate) fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a tube name")
 }
 
-pub(crate) fn put(pri: u32, delay: u32, ttr: u32, body: &[u8]) -> Step {
-    Step::Request(Request::Put {
+pub(crate) fn put(pri: u32, delay: u32, ttr: u32, body: &[u8]) -> DecodeStep {
+    DecodeStep::Request(Request::Put {
         priority: Priority(pri),
         delay: Seconds(delay),
         ttr: Seconds(ttr),
@@ -64,8 +64,8 @@ pub(crate) fn put(pri: u32, delay: u32, ttr: u32, body: &[u8]) -> Step {
 }
 
 #[track_caller]
-pub(crate) fn all(lines: &[&str], expected: fn() -> Step) {
+pub(crate) fn assert_all_decode_to(lines: &[&str], expected: fn() -> DecodeStep) {
     for text in lines {
-        assert_eq!(line(text), expected(), "{text:?}");
+        assert_eq!(decode_line(text), expected(), "{text:?}");
     }
 }

@@ -43,20 +43,20 @@ pub(crate) struct Reply {
 impl Form {
     /// A request as a frame. Only pushes have a body.
     pub(crate) fn request(self, action: &str, id: &str, queue: &str, body: &[u8]) -> Vec<u8> {
-        let pushes = action.ends_with("push");
+        let is_push = action.ends_with("push");
         if self == Self::Json {
             let mut request = json!({"action": action, "requestid": id, "queue": queue});
-            if pushes {
+            if is_push {
                 request["body"] = String::from_utf8_lossy(body).into();
             }
             return request.to_string().into_bytes();
         }
-        let code = ACTIONS.iter().position(|known| *known == action);
+        let code = ACTIONS.iter().position(|name| *name == action);
         let mut frame = vec![code.map_or(99, |code| code as u8 + 1)];
-        let parts = [id.as_bytes(), queue.as_bytes(), body];
-        for part in parts.iter().take(if pushes { 3 } else { 2 }) {
-            frame.extend((part.len() as u16).to_be_bytes());
-            frame.extend(*part);
+        let fields = [id.as_bytes(), queue.as_bytes(), body];
+        for field in fields.iter().take(if is_push { 3 } else { 2 }) {
+            frame.extend((field.len() as u16).to_be_bytes());
+            frame.extend(*field);
         }
         frame
     }
@@ -64,13 +64,13 @@ impl Form {
     /// Reads a reply to its last byte; `None` if it is none.
     pub(crate) fn reply(self, frame: &[u8]) -> Option<Reply> {
         match self {
-            Self::Json => read_json(frame),
-            Self::Binary => read_binary(frame),
+            Self::Json => decode_json(frame),
+            Self::Binary => decode_binary(frame),
         }
     }
 }
 
-fn read_json(frame: &[u8]) -> Option<Reply> {
+fn decode_json(frame: &[u8]) -> Option<Reply> {
     let reply: Value = serde_json::from_slice(frame).ok()?;
     let text = |name: &str| Some(reply.get(name)?.as_str()?.to_owned());
     let number = |name: &str| reply.get(name).and_then(Value::as_u64);
@@ -86,11 +86,11 @@ fn read_json(frame: &[u8]) -> Option<Reply> {
     })
 }
 
-fn read_binary(frame: &[u8]) -> Option<Reply> {
+fn decode_binary(frame: &[u8]) -> Option<Reply> {
     let (code, mut rest) = frame.split_first()?;
     let mut take = |bytes: usize| {
-        let (taken, behind) = rest.split_at_checked(bytes)?;
-        rest = behind;
+        let (taken, tail) = rest.split_at_checked(bytes)?;
+        rest = tail;
         Some(taken.to_vec())
     };
     let number = |bytes: Vec<u8>| {
@@ -98,15 +98,16 @@ fn read_binary(frame: &[u8]) -> Option<Reply> {
             .iter()
             .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
     };
-    let part = |take: &mut dyn FnMut(usize) -> Option<Vec<u8>>| {
+    let field = |take: &mut dyn FnMut(usize) -> Option<Vec<u8>>| {
         let length = number(take(2)?);
         take(length as usize)
     };
-    let text = |take: &mut dyn FnMut(usize) -> Option<Vec<u8>>| String::from_utf8(part(take)?).ok();
-    let place = usize::from(*code).checked_sub(1);
-    let action = place.and_then(|place| ACTIONS.get(place));
+    let text =
+        |take: &mut dyn FnMut(usize) -> Option<Vec<u8>>| String::from_utf8(field(take)?).ok();
+    let index = usize::from(*code).checked_sub(1);
+    let action = index.and_then(|index| ACTIONS.get(index));
     let mut reply = Reply {
-        action: action.map_or_else(|| code.to_string(), |word| (*word).to_owned()),
+        action: action.map_or_else(|| code.to_string(), |name| (*name).to_owned()),
         id: text(&mut take)?,
         queue: text(&mut take)?,
         result: text(&mut take)?,

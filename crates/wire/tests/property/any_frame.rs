@@ -1,6 +1,6 @@
 //! What must hold for any frame of an Adf client; shared with the fuzz target.
 
-use trellis_wire::adf::{Done, Encoding, Misread};
+use trellis_wire::adf::{Encoding, RequestError, Success};
 
 use super::adf::Form;
 
@@ -10,41 +10,43 @@ pub(crate) fn check(frame: &[u8]) {
         (Encoding::Json, Form::Json),
         (Encoding::Binary, Form::Binary),
     ] {
-        match encoding.read(frame) {
+        match encoding.decode_request(frame) {
             Ok(request) => {
-                let done = Done::Pulled {
+                let success = Success::Pulled {
                     body: request.body.clone(),
                     duplications: 1,
-                    message: 2,
+                    message_id: 2,
                 };
-                let answer = match request.action.pushes() {
-                    true => encoding.answer(&request, &Ok(Done::Pushed(2))),
-                    false => encoding.answer(&request, &Err("no".to_owned())),
+                let response = match request.action.is_push() {
+                    true => encoding.encode_response(&request, &Ok(Success::Pushed(2))),
+                    false => encoding.encode_response(&request, &Err("no".to_owned())),
                 };
-                let reply = form.reply(&answer.expect("no body")).expect("a reply");
+                let reply = form.reply(&response.expect("no body")).expect("a reply");
                 assert_eq!(
                     (&*reply.id, &*reply.queue),
                     (&*request.id, request.queue.as_str())
                 );
-                let again = form.request(&reply.action, &reply.id, &reply.queue, &request.body);
-                assert_eq!(encoding.read(&again).as_ref(), Ok(&request));
+                let reencoded = form.request(&reply.action, &reply.id, &reply.queue, &request.body);
+                assert_eq!(encoding.decode_request(&reencoded).as_ref(), Ok(&request));
                 if form == Form::Binary {
-                    assert_eq!(again, frame, "each byte counts");
+                    assert_eq!(reencoded, frame, "a binary request has only one encoding");
                 }
                 // Whatever came in can go out.
                 let pull = trellis_wire::adf::Request {
                     action: trellis_wire::adf::Action::Pull,
                     ..request.clone()
                 };
-                let pulled = encoding.answer(&pull, &Ok(done)).expect("it came in so");
+                let pulled = encoding
+                    .encode_response(&pull, &Ok(success))
+                    .expect("the body arrived in this encoding");
                 let reply = form.reply(&pulled).expect("a reply");
                 assert_eq!(reply.body.as_deref(), Some(&*request.body));
             }
-            Err(Misread::Answer(answer)) => {
-                let reply = form.reply(&answer).expect("a reply");
+            Err(RequestError::Invalid(response)) => {
+                let reply = form.reply(&response).expect("a reply");
                 assert_ne!(reply.result, "ok");
             }
-            Err(Misread::Unreadable(why)) => assert!(!why.is_empty()),
+            Err(RequestError::Unreadable(reason)) => assert!(!reason.is_empty()),
         }
     }
 }

@@ -3,28 +3,30 @@
 use bytes::{Bytes, BytesMut};
 use criterion::Criterion;
 use trellis_queue::Command;
-use trellis_rpc::queue::{BatchBuilder, decode_batch, encode_batch};
+use trellis_rpc::codec::{BatchBuilder, decode_batch, encode_batch};
 use trellis_types::{JobId, limits};
-use trellis_wire::beanstalk::{Decoder, Reply, Step};
+use trellis_wire::beanstalk::{DecodeStep, Decoder, Reply};
 
-use crate::costs::{BATCH, BODY_BYTES, Cost, ORIGIN, batch, per_command, put, reserve};
+use crate::costs::{
+    BATCH_COMMANDS, BODY_BYTES, Cost, INCARNATION, batch, per_command, put, reserve,
+};
 
 /// Bytes that a socket gives at once.
 const READ_BYTES: usize = 64 << 10;
 
 /// Decodes `line` so often, as it comes from a socket.
-fn decode(line: &[u8], count: u64) -> Cost {
-    let bytes = line.repeat(usize::try_from(count).unwrap_or(0));
+fn decode(request: &[u8], count: u64) -> Cost {
+    let bytes = request.repeat(usize::try_from(count).unwrap_or(0));
     let mut decoder = Decoder::new(limits::BODY_BYTES_DEFAULT);
-    let (cost, requests) = Cost::of(|| {
+    let (cost, requests) = Cost::measure(|| {
         let mut requests = 0;
-        for part in bytes.chunks(READ_BYTES) {
-            decoder.feed(part);
+        for chunk in bytes.chunks(READ_BYTES) {
+            decoder.feed(chunk);
             loop {
                 match decoder.step() {
-                    Step::Request(_) => requests += 1,
-                    Step::NeedMore => break,
-                    refused => panic!("refused: {refused:?}"),
+                    DecodeStep::Request(_) => requests += 1,
+                    DecodeStep::NeedMore => break,
+                    other => panic!("the decoder rejected the request: {other:?}"),
                 }
             }
         }
@@ -34,7 +36,7 @@ fn decode(line: &[u8], count: u64) -> Cost {
     cost
 }
 
-pub(crate) fn wire(c: &mut Criterion) {
+pub(crate) fn beanstalk_protocol(c: &mut Criterion) {
     let body = "x".repeat(BODY_BYTES);
     let put = format!("put 1024 0 60 {BODY_BYTES}\r\n{body}\r\n");
     per_command(c, "decode put, 256 bytes", |count| {
@@ -57,7 +59,7 @@ pub(crate) fn wire(c: &mut Criterion) {
     ] {
         per_command(c, name, |count| {
             let mut out = BytesMut::with_capacity(READ_BYTES);
-            Cost::of(|| {
+            Cost::measure(|| {
                 for _ in 0..count {
                     // As often as a socket takes them.
                     if out.len() > READ_BYTES / 2 {
@@ -71,7 +73,7 @@ pub(crate) fn wire(c: &mut Criterion) {
     }
 }
 
-pub(crate) fn batches(c: &mut Criterion) {
+pub(crate) fn batch_encoding(c: &mut Criterion) {
     let delete = || Command::Delete {
         job: JobId(1_234_567),
     };
@@ -81,30 +83,30 @@ pub(crate) fn batches(c: &mut Criterion) {
         ("delete", &delete),
     ];
     for (name, command) in kinds {
-        let whole = batch(1, &vec![(1, command()); BATCH]);
+        let full_batch = batch(1, &vec![(1, command()); BATCH_COMMANDS]);
         per_command(c, &format!("batch: encode {name}"), |count| {
-            Cost::of(|| {
+            Cost::measure(|| {
                 let mut builder = BatchBuilder::new();
                 for number in 0..count {
-                    builder.push(&whole.items[number as usize % BATCH]);
-                    if builder.commands() == BATCH {
-                        std::mem::take(&mut builder).finish(ORIGIN, 1);
+                    builder.push(&full_batch.items[number as usize % BATCH_COMMANDS]);
+                    if builder.commands() == BATCH_COMMANDS {
+                        std::mem::take(&mut builder).finish(INCARNATION, 1);
                     }
                 }
             })
             .0
         });
-        let frame = encode_batch(&whole);
+        let frame = encode_batch(&full_batch);
         per_command(c, &format!("batch: decode {name}"), |count| {
             let mut cost = Cost::default();
-            for _ in 0..count.div_ceil(BATCH as u64) {
-                let (one, decoded) = Cost::of(|| decode_batch(frame.clone()));
+            for _ in 0..count.div_ceil(BATCH_COMMANDS as u64) {
+                let (batch_cost, decoded) = Cost::measure(|| decode_batch(frame.clone()));
                 assert!(decoded.is_ok());
-                cost.add(one);
+                cost.add(batch_cost);
             }
             // A run is seldom a whole number of batches.
-            let done = count.div_ceil(BATCH as u64) * BATCH as u64;
-            cost.time = cost.time.mul_f64(count as f64 / done as f64);
+            let decoded_commands = count.div_ceil(BATCH_COMMANDS as u64) * BATCH_COMMANDS as u64;
+            cost.time = cost.time.mul_f64(count as f64 / decoded_commands as f64);
             cost
         });
     }

@@ -7,23 +7,25 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use criterion::Criterion;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
-use trellis_queue::{Batch, Command, Content, Entry, Item, LeaderCommand};
-use trellis_types::{ConnectionId, NodeId, OriginId, Priority, Run, Seconds, Timestamp, TubeName};
+use trellis_queue::{Batch, BatchItem, Command, Entry, EntryContent, LeaderCommand};
+use trellis_types::{
+    ConnectionId, Epoch, IncarnationId, NodeId, Priority, Seconds, Timestamp, TubeName,
+};
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// Commands of one batch: what travels together under load.
-pub(crate) const BATCH: usize = 256;
+pub(crate) const BATCH_COMMANDS: usize = 256;
 /// Commands of one measured run: what is prepared for it grows with it.
-const RUN: u64 = 8_192;
+const RUN_COMMANDS_MAX: u64 = 8_192;
 /// Bytes of a job's body.
 pub(crate) const BODY_BYTES: usize = 256;
 
 /// The only origin.
-pub(crate) const ORIGIN: OriginId = OriginId {
+pub(crate) const INCARNATION: IncarnationId = IncarnationId {
     node: NodeId(7),
-    run: Run(1),
+    epoch: Epoch(1),
 };
 
 /// What one run took: time, and how often memory was asked for.
@@ -35,17 +37,17 @@ pub(crate) struct Cost {
 
 impl Cost {
     /// Of `act` alone; what it returns is thrown away later.
-    pub(crate) fn of<T>(act: impl FnOnce() -> T) -> (Self, T) {
+    pub(crate) fn measure<T>(work: impl FnOnce() -> T) -> (Self, T) {
         let region = Region::new(ALLOCATOR);
-        let begun = Instant::now();
-        let done = act();
-        let time = begun.elapsed();
+        let start = Instant::now();
+        let output = work();
+        let time = start.elapsed();
         let change = region.change();
         let cost = Self {
             time,
             allocations: change.allocations + change.reallocations,
         };
-        (cost, done)
+        (cost, output)
     }
 
     pub(crate) fn add(&mut self, other: Self) {
@@ -57,21 +59,21 @@ impl Cost {
 /// Reports what one of `count` commands costs, as `run` does them: criterion says the time, and a line of its own how
 /// often memory is asked for.
 pub(crate) fn per_command(criterion: &mut Criterion, name: &str, mut run: impl FnMut(u64) -> Cost) {
-    let once = run(RUN);
+    let first_run = run(RUN_COMMANDS_MAX);
     println!(
         "{name}: {:.2} allocations for each command",
-        once.allocations as f64 / RUN as f64
+        first_run.allocations as f64 / RUN_COMMANDS_MAX as f64
     );
     criterion.bench_function(name, |bencher| {
         bencher.iter_custom(|commands| {
-            let mut left = commands;
-            let mut whole = Cost::default();
-            while left > 0 {
-                let portion = left.min(RUN);
-                whole.add(run(portion));
-                left -= portion;
+            let mut remaining = commands;
+            let mut total = Cost::default();
+            while remaining > 0 {
+                let chunk = remaining.min(RUN_COMMANDS_MAX);
+                total.add(run(chunk));
+                remaining -= chunk;
             }
-            whole.time
+            total.time
         });
     });
 }
@@ -87,7 +89,7 @@ pub(crate) fn criterion() -> Criterion {
 }
 
 pub(crate) fn tube(name: &str) -> TubeName {
-    TubeName::parse(name.as_bytes()).expect("a name of a benchmark is a tube's")
+    TubeName::parse(name.as_bytes()).expect("the tube name is valid")
 }
 
 pub(crate) fn put(delay: u32) -> Command {
@@ -112,21 +114,21 @@ pub(crate) fn reserve() -> Command {
 }
 
 /// The leader's word that the origin may send batches.
-pub(crate) fn open() -> Entry {
+pub(crate) fn open_incarnation() -> Entry {
     Entry {
-        at: Timestamp(1),
-        content: Content::Leader(vec![LeaderCommand::OpenOrigin(ORIGIN)]),
+        timestamp: Timestamp(1),
+        content: EntryContent::Leader(vec![LeaderCommand::OpenIncarnation(INCARNATION)]),
     }
 }
 
 /// A batch of commands, each with its connection.
 pub(crate) fn batch(seq: u64, items: &[(u64, Command)]) -> Batch {
     Batch {
-        origin: ORIGIN,
+        incarnation: INCARNATION,
         seq,
         items: items
             .iter()
-            .map(|(connection, command)| Item {
+            .map(|(connection, command)| BatchItem {
                 connection: ConnectionId(*connection),
                 command: command.clone(),
             })

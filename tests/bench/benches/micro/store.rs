@@ -8,114 +8,122 @@ use criterion::Criterion;
 use openraft::entry::RaftEntry;
 use openraft::storage::IOFlushed;
 use openraft::type_config::TypeConfigExt;
-use trellis_consensus::raft::{Entry as Line, RaftLogStorage, TypeConfig};
+use trellis_consensus::raft::{Entry as LogEntry, RaftLogStorage, TypeConfig};
 use trellis_consensus::{Payload, Position, StateStore};
-use trellis_queue::{Command, Content, Entry, Machine};
-use trellis_rpc::queue::encode_batch;
-use trellis_store::{LogStore, Opened, Store, StoreOptions};
+use trellis_queue::{Command, Entry, EntryContent, Machine};
+use trellis_rpc::codec::encode_batch;
+use trellis_store::{LogStore, OpenStore, Store, StoreOptions};
 use trellis_types::{JobId, NodeId, Timestamp};
 
-use crate::costs::{BATCH, Cost, batch, open, per_command, put};
+use crate::costs::{BATCH_COMMANDS, Cost, batch, open_incarnation, per_command, put};
 
 /// A store in a folder of its own.
-struct Place {
-    opened: Opened,
+struct StoreFixture {
+    store: OpenStore,
     runtime: tokio::runtime::Runtime,
-    next: u64,
+    next_index: u64,
     /// Removed last.
     _dir: tempfile::TempDir,
 }
 
-impl Place {
+impl StoreFixture {
     fn new(sync: bool) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let mut options = StoreOptions {
-            fail_stop: Arc::new(|why| panic!("{why}")),
-            damaged: Arc::new(|why| panic!("{why}")),
+            fail_stop: Arc::new(|reason| panic!("{reason}")),
+            on_damage: Arc::new(|reason| panic!("{reason}")),
             ..StoreOptions::default()
         };
         options.log.sync = sync;
         Self {
-            opened: Store::open(&dir.path().join("data"), options).expect("an empty store opens"),
+            store: Store::open(&dir.path().join("data"), options).expect("an empty store opens"),
             runtime: tokio::runtime::Builder::new_current_thread()
                 .build()
                 .expect("a runtime"),
-            next: 0,
+            next_index: 0,
             _dir: dir,
         }
     }
 
-    fn position(&mut self) -> Position {
-        self.next += 1;
+    fn next_position(&mut self) -> Position {
+        self.next_index += 1;
         Position {
             term: 1,
             leader: NodeId(7),
-            index: self.next - 1,
+            index: self.next_index - 1,
         }
     }
 
-    fn line(&mut self, frame: &Bytes) -> Line {
-        let position = self.position();
+    fn next_entry(&mut self, frame: &Bytes) -> LogEntry {
+        let position = self.next_position();
         let payload = Payload {
-            at: Timestamp(position.index),
+            timestamp: Timestamp(position.index),
             batches: vec![frame.clone()],
-            leader: Vec::new(),
+            leader_commands: Vec::new(),
         };
-        Line::new_normal(position.into(), payload)
+        LogEntry::new_normal(position.into(), payload)
     }
 
     /// Appends one entry and waits until it is on the disk.
-    fn append(&mut self, line: Line) {
-        append(&self.runtime, &mut self.opened.log, line);
+    fn append(&mut self, entry: LogEntry) {
+        append(&self.runtime, &mut self.store.log, entry);
     }
 }
 
-fn append(runtime: &tokio::runtime::Runtime, log: &mut LogStore, line: Line) {
+fn append(runtime: &tokio::runtime::Runtime, log: &mut LogStore, entry: LogEntry) {
     runtime.block_on(async {
-        let (done, on_disk) = TypeConfig::oneshot();
-        log.append(vec![line], IOFlushed::signal(done))
+        let (flushed_sender, flushed) = TypeConfig::oneshot();
+        log.append(vec![entry], IOFlushed::signal(flushed_sender))
             .await
-            .expect("the log takes it");
-        on_disk
+            .expect("the log accepts the entry");
+        flushed
             .await
-            .expect("the log answers")
-            .expect("the disk holds");
+            .expect("the log reports the result of the flush")
+            .expect("the flush succeeds");
     });
 }
 
 pub(crate) fn log(c: &mut Criterion) {
     for (name, sync, commands) in [
         ("log: append an entry of 1 put and sync", true, 1),
-        ("log: append an entry of 256 puts and sync", true, BATCH),
+        (
+            "log: append an entry of 256 puts and sync",
+            true,
+            BATCH_COMMANDS,
+        ),
         ("log: append an entry of 1 put, no sync", false, 1),
-        ("log: append an entry of 256 puts, no sync", false, BATCH),
+        (
+            "log: append an entry of 256 puts, no sync",
+            false,
+            BATCH_COMMANDS,
+        ),
     ] {
-        let mut place = Place::new(sync);
+        let mut fixture = StoreFixture::new(sync);
         let frame = encode_batch(&batch(1, &vec![(1, put(0)); commands]));
         per_command(c, name, |count| {
-            let mut whole = Cost::default();
+            let mut total = Cost::default();
             // Fewer than are asked for, and counted up: an entry is large and a sync slow.
             let entries = count.min(200);
             for _ in 0..entries {
-                let line = place.line(&frame);
-                let (cost, ()) = Cost::of(|| place.append(line));
-                whole.add(cost);
+                let entry = fixture.next_entry(&frame);
+                let (cost, ()) = Cost::measure(|| fixture.append(entry));
+                total.add(cost);
             }
             let scale = count as f64 / entries as f64;
             Cost {
-                time: whole.time.mul_f64(scale),
-                allocations: (whole.allocations as f64 * scale) as usize,
+                time: total.time.mul_f64(scale),
+                allocations: (total.allocations as f64 * scale) as usize,
             }
         });
     }
 }
 
-pub(crate) fn mirror(c: &mut Criterion) {
+pub(crate) fn state_store(c: &mut Criterion) {
     per_command(c, "apply and mirror: put", |count| {
-        mirrored(count, |_, _| ())
+        apply_and_store(count, |_, _| ())
     });
     per_command(c, "apply and mirror: put and later delete", |count| {
-        mirrored(count, |apply, count| {
+        apply_and_store(count, |apply, count| {
             let deletes: Vec<_> = (1..=count)
                 .map(|number| (1, Command::Delete { job: JobId(number) }))
                 .collect();
@@ -125,43 +133,49 @@ pub(crate) fn mirror(c: &mut Criterion) {
 }
 
 /// Puts, and what comes then, applied and recorded in the mirror; waits as apply does when two windows are full.
-fn mirrored(count: u64, then: impl Fn(&mut dyn FnMut(&[(u64, Command)]), u64)) -> Cost {
-    let mut place = Place::new(true);
+fn apply_and_store(
+    count: u64,
+    after_puts: impl Fn(&mut dyn FnMut(&[(u64, Command)]), u64),
+) -> Cost {
+    let mut fixture = StoreFixture::new(true);
     let frame = Bytes::from_static(b"x");
     let mut machine = Machine::new();
-    machine.apply(&open());
+    machine.apply(&open_incarnation());
     let mut seq = 0;
-    let mut whole = Cost::default();
+    let mut total = Cost::default();
     let mut apply = |items: &[(u64, Command)]| {
-        for items in items.chunks(BATCH) {
+        for items in items.chunks(BATCH_COMMANDS) {
             seq += 1;
             let entry = Entry {
-                at: Timestamp(seq),
-                content: Content::Batches(vec![batch(seq, items)]),
+                timestamp: Timestamp(seq),
+                content: EntryContent::Batches(vec![batch(seq, items)]),
             };
             // A window is written only when the log holds what is in it.
-            let line = place.line(&frame);
+            let log_entry = fixture.next_entry(&frame);
             let position = Position {
                 term: 1,
                 leader: NodeId(7),
-                index: place.next - 1,
+                index: fixture.next_index - 1,
             };
-            place.append(line);
-            let state = Arc::clone(&place.opened.state);
-            let (cost, ()) = Cost::of(|| {
+            fixture.append(log_entry);
+            let state = Arc::clone(&fixture.store.state);
+            let (cost, ()) = Cost::measure(|| {
                 let outcome = machine.apply(&entry);
                 state
                     .record(position, None, &machine, outcome.changes)
-                    .expect("the mirror takes it");
-                if !state.has_room() {
-                    place.runtime.block_on(state.room()).expect("room is made");
+                    .expect("the state store accepts the changes");
+                if !state.has_capacity() {
+                    fixture
+                        .runtime
+                        .block_on(state.wait_for_capacity())
+                        .expect("the state store frees capacity");
                 }
             });
-            whole.add(cost);
+            total.add(cost);
         }
     };
     let puts: Vec<_> = (0..count).map(|_| (1, put(0))).collect();
     apply(&puts);
-    then(&mut apply, count);
-    whole
+    after_puts(&mut apply, count);
+    total
 }

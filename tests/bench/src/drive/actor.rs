@@ -5,7 +5,7 @@ use bytes::Bytes;
 use trellis_types::{Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::connection::{Connection, Expected};
+use super::connection::{Connection, PendingRequest};
 use super::tally::{Step, Tally};
 use crate::plan::Mix;
 
@@ -13,7 +13,7 @@ use crate::plan::Mix;
 const PRIORITY: Priority = Priority(1024);
 const TTR: Seconds = Seconds(600);
 /// Longer than any patience: a reserve that waits so long has found out that a job is lost.
-const RESERVE_SECONDS: Seconds = Seconds(600);
+const RESERVE_TIMEOUT: Seconds = Seconds(600);
 
 /// One client, or a producer with its worker: what it has under way, and what it does next.
 #[derive(Debug)]
@@ -25,63 +25,67 @@ pub(super) struct Actor {
     pub(super) worker: Option<usize>,
     depth: usize,
     body: Bytes,
-    roaming: Option<Roaming>,
+    rotation: Option<TubeRotation>,
     in_flight: usize,
     /// In an open loop: due, and not sent since `depth` operations are under way.
     backlog: VecDeque<u64>,
     /// When the puts that were not yet delivered began; delivered in this order.
-    undelivered: VecDeque<u64>,
-    inserted: u64,
-    finished_by_worker: u64,
-    begun: u64,
+    undelivered_puts: VecDeque<u64>,
+    puts_acknowledged: u64,
+    jobs_deleted: u64,
+    operations_started: u64,
 }
 
 /// The tubes that an actor goes through.
 #[derive(Clone, Debug)]
-pub(super) struct Roaming {
+pub(super) struct TubeRotation {
     tubes: Arc<[TubeName]>,
-    at: usize,
+    position: usize,
 }
 
-impl Roaming {
+impl TubeRotation {
     /// Begins at place `at` of some tubes, at least one.
-    pub(super) fn new(tubes: Arc<[TubeName]>, at: usize) -> Self {
-        Self { tubes, at }
+    pub(super) fn new(tubes: Arc<[TubeName]>, position: usize) -> Self {
+        Self { tubes, position }
     }
 
     fn next(&mut self) -> TubeName {
         // A step that meets all of them, since it has no divisor in common with a round number.
-        self.at = (self.at + 7_919) % self.tubes.len();
-        self.tubes[self.at].clone()
+        self.position = (self.position + 7_919) % self.tubes.len();
+        self.tubes[self.position].clone()
     }
 }
 
 /// What an actor may see and change while it acts.
-pub(super) struct Stage<'a> {
+pub(super) struct ActorContext<'a> {
     pub(super) connections: &'a mut [Connection],
     pub(super) tally: &'a mut Tally,
     /// Nanoseconds.
     pub(super) now: u64,
-    pub(super) measured_from: u64,
-    pub(super) until: u64,
+    pub(super) measure_start: u64,
+    pub(super) measure_end: u64,
     /// In an open loop an operation counts by when it was due, else by when it ended.
     pub(super) open_loop: bool,
 }
 
-impl Stage<'_> {
-    fn counts(&self, begun: u64) -> bool {
-        let moment = if self.open_loop { begun } else { self.now };
-        (self.measured_from..self.until).contains(&moment)
+impl ActorContext<'_> {
+    fn is_measured(&self, operation_start: u64) -> bool {
+        let time = if self.open_loop {
+            operation_start
+        } else {
+            self.now
+        };
+        (self.measure_start..self.measure_end).contains(&time)
     }
 
-    fn record(&mut self, step: Step, since: u64, begun: u64) {
-        if self.counts(begun) {
-            self.tally.record(step, self.now.saturating_sub(since));
+    fn record(&mut self, step: Step, step_start: u64, operation_start: u64) {
+        if self.is_measured(operation_start) {
+            self.tally.record(step, self.now.saturating_sub(step_start));
         }
     }
 
-    fn operation_ended(&mut self) {
-        if (self.measured_from..self.until).contains(&self.now) {
+    fn count_operation(&mut self) {
+        if (self.measure_start..self.measure_end).contains(&self.now) {
             self.tally.operations += 1;
         }
     }
@@ -94,7 +98,7 @@ impl Actor {
         worker: Option<usize>,
         depth: usize,
         body: Bytes,
-        roaming: Option<Roaming>,
+        rotation: Option<TubeRotation>,
     ) -> Self {
         Self {
             mix,
@@ -102,39 +106,39 @@ impl Actor {
             worker,
             depth,
             body,
-            roaming,
+            rotation,
             in_flight: 0,
             backlog: VecDeque::new(),
-            undelivered: VecDeque::new(),
-            inserted: 0,
-            finished_by_worker: 0,
-            begun: 0,
+            undelivered_puts: VecDeque::new(),
+            puts_acknowledged: 0,
+            jobs_deleted: 0,
+            operations_started: 0,
         }
     }
 
     /// A worker waits before the first job comes.
-    pub(super) fn prepare(&mut self, stage: &mut Stage<'_>) {
+    pub(super) fn start_worker(&mut self, context: &mut ActorContext<'_>) {
         if let Some(worker) = self.worker {
-            let expected = Expected {
+            let pending = PendingRequest {
                 step: Step::Delivery,
-                since: stage.now,
-                begun: stage.now,
+                step_start: context.now,
+                operation_start: context.now,
             };
-            stage.connections[worker].send(&Request::Reserve, expected);
+            context.connections[worker].send(&Request::Reserve, pending);
         }
     }
 
     /// Closed loop: as many operations as may be under way.
-    pub(super) fn fill(&mut self, stage: &mut Stage<'_>) {
+    pub(super) fn fill_pipeline(&mut self, context: &mut ActorContext<'_>) {
         while self.in_flight < self.depth {
-            self.begin(stage.now, stage);
+            self.start_operation(context.now, context);
         }
     }
 
     /// Open loop: an operation is due, or was a moment ago.
-    pub(super) fn intend(&mut self, due: u64, stage: &mut Stage<'_>) {
+    pub(super) fn on_due(&mut self, due: u64, context: &mut ActorContext<'_>) {
         if self.in_flight < self.depth {
-            self.begin(due, stage);
+            self.start_operation(due, context);
         } else {
             self.backlog.push_back(due);
         }
@@ -150,16 +154,16 @@ impl Actor {
         self.in_flight + self.backlog.len()
     }
 
-    fn begin(&mut self, since: u64, stage: &mut Stage<'_>) {
+    fn start_operation(&mut self, start: u64, context: &mut ActorContext<'_>) {
         self.in_flight += 1;
-        self.begun += 1;
-        if let Some(roaming) = &mut self.roaming {
-            let expected = Expected {
+        self.operations_started += 1;
+        if let Some(rotation) = &mut self.rotation {
+            let pending = PendingRequest {
                 step: Step::Use,
-                since,
-                begun: since,
+                step_start: start,
+                operation_start: start,
             };
-            stage.connections[self.producer].send(&Request::Use(roaming.next()), expected);
+            context.connections[self.producer].send(&Request::Use(rotation.next()), pending);
         }
         let put = Request::Put {
             priority: PRIORITY,
@@ -167,116 +171,129 @@ impl Actor {
             ttr: TTR,
             body: self.body.clone(),
         };
-        stage.connections[self.producer].send(
+        context.connections[self.producer].send(
             &put,
-            Expected {
+            PendingRequest {
                 step: Step::Put,
-                since,
-                begun: since,
+                step_start: start,
+                operation_start: start,
             },
         );
         if self.worker.is_some() {
-            self.undelivered.push_back(since);
+            self.undelivered_puts.push_back(start);
         }
     }
 
     /// An operation has ended, well or not; the next one begins if it may.
-    fn end(&mut self, stage: &mut Stage<'_>) {
+    fn finish_operation(&mut self, context: &mut ActorContext<'_>) {
         self.in_flight -= 1;
-        if stage.open_loop {
+        if context.open_loop {
             if let Some(due) = self.backlog.pop_front() {
-                self.begin(due, stage);
+                self.start_operation(due, context);
             }
-        } else if stage.now < stage.until {
-            self.begin(stage.now, stage);
+        } else if context.now < context.measure_end {
+            self.start_operation(context.now, context);
         }
     }
 
     /// Takes the reply that was awaited as `expected`.
-    pub(super) fn take(&mut self, reply: &Reply, expected: Expected, stage: &mut Stage<'_>) {
-        let Expected { step, since, begun } = expected;
+    pub(super) fn on_reply(
+        &mut self,
+        reply: &Reply,
+        pending: PendingRequest,
+        context: &mut ActorContext<'_>,
+    ) {
+        let PendingRequest {
+            step,
+            step_start,
+            operation_start,
+        } = pending;
         match (step, reply) {
-            (Step::Use, Reply::Using(_)) => stage.record(Step::Use, since, begun),
+            (Step::Use, Reply::Using(_)) => context.record(Step::Use, step_start, operation_start),
             (Step::Put, Reply::Inserted(_)) => {
-                stage.record(Step::Put, since, begun);
+                context.record(Step::Put, step_start, operation_start);
                 match self.mix {
                     Mix::Put => {
-                        stage.operation_ended();
-                        self.end(stage);
+                        context.count_operation();
+                        self.finish_operation(context);
                     }
                     Mix::Cycle => {
-                        let expected = Expected {
+                        let pending = PendingRequest {
                             step: Step::Reserve,
-                            since: stage.now,
-                            begun,
+                            step_start: context.now,
+                            operation_start,
                         };
-                        let reserve = Request::ReserveWithTimeout(RESERVE_SECONDS);
-                        stage.connections[self.producer].send(&reserve, expected);
+                        let reserve = Request::ReserveWithTimeout(RESERVE_TIMEOUT);
+                        context.connections[self.producer].send(&reserve, pending);
                     }
                     Mix::Delivery => {
-                        self.inserted += 1;
-                        self.end_if_delivered(stage);
+                        self.puts_acknowledged += 1;
+                        self.finish_if_delivered(context);
                     }
                 }
             }
             (Step::Reserve, Reply::Reserved { job, .. }) => {
-                stage.record(Step::Reserve, since, begun);
-                let expected = Expected {
+                context.record(Step::Reserve, step_start, operation_start);
+                let pending = PendingRequest {
                     step: Step::Delete,
-                    since: stage.now,
-                    begun,
+                    step_start: context.now,
+                    operation_start,
                 };
-                stage.connections[self.producer].send(&Request::Delete(*job), expected);
+                context.connections[self.producer].send(&Request::Delete(*job), pending);
             }
             (Step::Delivery, Reply::Reserved { job, .. }) => {
-                let (Some(worker), Some(put)) = (self.worker, self.undelivered.pop_front()) else {
-                    return stage
-                        .tally
-                        .fail(|| format!("job {} was delivered and never put here", job.0));
+                let (Some(worker), Some(put_start)) =
+                    (self.worker, self.undelivered_puts.pop_front())
+                else {
+                    return context.tally.record_failure(|| {
+                        format!("job {} was delivered and never put here", job.0)
+                    });
                 };
-                stage.record(Step::Delivery, put, put);
+                context.record(Step::Delivery, put_start, put_start);
                 // It waits for the next one at once, so that the next put finds it waiting.
-                let expected = |step| Expected {
+                let pending = |step| PendingRequest {
                     step,
-                    since: stage.now,
-                    begun: put,
+                    step_start: context.now,
+                    operation_start: put_start,
                 };
-                let (delete, reserve) = (expected(Step::Delete), expected(Step::Delivery));
-                stage.connections[worker].send(&Request::Delete(*job), delete);
-                stage.connections[worker].send(&Request::Reserve, reserve);
+                let (delete, reserve) = (pending(Step::Delete), pending(Step::Delivery));
+                context.connections[worker].send(&Request::Delete(*job), delete);
+                context.connections[worker].send(&Request::Reserve, reserve);
             }
             (Step::Delete, Reply::Deleted) => {
-                stage.record(Step::Delete, since, begun);
+                context.record(Step::Delete, step_start, operation_start);
                 if self.worker.is_some() {
-                    self.finished_by_worker += 1;
-                    self.end_if_delivered(stage);
+                    self.jobs_deleted += 1;
+                    self.finish_if_delivered(context);
                 } else {
-                    stage.record(Step::Cycle, begun, begun);
-                    stage.operation_ended();
-                    self.end(stage);
+                    context.record(Step::Cycle, operation_start, operation_start);
+                    context.count_operation();
+                    self.finish_operation(context);
                 }
             }
             (step, other) => {
                 let name = step.name();
-                stage
+                context
                     .tally
-                    .fail(|| format!("{name} was answered with {other:?}"));
+                    .record_failure(|| format!("{name} was answered with {other:?}"));
                 if step == Step::Use {
                     return;
                 }
                 // A pair whose put or delivery failed can't tell which job comes next; it stops.
                 if self.worker.is_none() {
-                    self.end(stage);
+                    self.finish_operation(context);
                 }
             }
         }
     }
 
     /// With a worker, an operation has ended when both sides have their answer.
-    fn end_if_delivered(&mut self, stage: &mut Stage<'_>) {
-        if self.inserted.min(self.finished_by_worker) + self.in_flight as u64 > self.begun {
-            stage.operation_ended();
-            self.end(stage);
+    fn finish_if_delivered(&mut self, context: &mut ActorContext<'_>) {
+        if self.puts_acknowledged.min(self.jobs_deleted) + self.in_flight as u64
+            > self.operations_started
+        {
+            context.count_operation();
+            self.finish_operation(context);
         }
     }
 }

@@ -7,17 +7,17 @@ use anyhow::{Context, bail};
 use bytes::{Buf, BytesMut};
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::dialect::Dialect;
+use super::codec::Codec;
 use super::tally::Step;
 
 /// What a reply is waited for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Expected {
+pub(super) struct PendingRequest {
     pub(super) step: Step,
     /// Nanoseconds: when the step began. For the first step of an operation, when it was due.
-    pub(super) since: u64,
+    pub(super) step_start: u64,
     /// Nanoseconds: when the operation began, or was due.
-    pub(super) begun: u64,
+    pub(super) operation_start: u64,
 }
 
 /// A client's socket: what must still be written, and which replies are awaited, in order.
@@ -25,38 +25,38 @@ pub(super) struct Expected {
 pub(super) struct Connection {
     pub(super) stream: TcpStream,
     pub(super) target: SocketAddr,
-    dialect: Box<dyn Dialect>,
+    codec: Box<dyn Codec>,
     pub(super) out: BytesMut,
-    pub(super) expected: VecDeque<Expected>,
+    pub(super) pending: VecDeque<PendingRequest>,
     /// The socket was full: epoll tells when it has room.
-    pub(super) blocked: bool,
-    pub(super) dead: bool,
+    pub(super) write_blocked: bool,
+    pub(super) failed: bool,
 }
 
 impl Connection {
     /// Connects, and says what must be said before the run, waiting for each answer.
     pub(super) fn open(
         target: SocketAddr,
-        dialect: Box<dyn Dialect>,
-        first: &[Request],
-        patience: Duration,
+        codec: Box<dyn Codec>,
+        setup: &[Request],
+        timeout: Duration,
     ) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect_timeout(&target, patience)
+        let stream = TcpStream::connect_timeout(&target, timeout)
             .with_context(|| format!("can't connect to {target}"))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
         let mut connection = Self {
             stream,
             target,
-            dialect,
+            codec,
             out: BytesMut::new(),
-            expected: VecDeque::new(),
-            blocked: false,
-            dead: false,
+            pending: VecDeque::new(),
+            write_blocked: false,
+            failed: false,
         };
-        for request in first {
+        for request in setup {
             match connection
-                .ask(request)
+                .round_trip(request)
                 .with_context(|| format!("{target} after {request:?}"))?
             {
                 Reply::Using(_) | Reply::Watching(_) => {}
@@ -67,11 +67,11 @@ impl Connection {
     }
 
     /// Asks and waits for the answer, before the run.
-    pub(super) fn ask(&mut self, request: &Request) -> anyhow::Result<Reply> {
-        self.dialect.ask(request, &mut self.out);
+    pub(super) fn round_trip(&mut self, request: &Request) -> anyhow::Result<Reply> {
+        self.codec.encode(request, &mut self.out);
         let mut bytes = [0; 1024];
         loop {
-            let reply = self.dialect.step(&mut self.out)?;
+            let reply = self.codec.decode(&mut self.out)?;
             self.stream.write_all(&self.out)?;
             self.out.clear();
             if let Some(reply) = reply {
@@ -79,20 +79,20 @@ impl Connection {
             }
             match self.stream.read(&mut bytes)? {
                 0 => bail!("the connection was closed"),
-                count => self.dialect.feed(&bytes[..count]),
+                count => self.codec.feed(&bytes[..count]),
             }
         }
     }
 
     /// Puts a request behind what must still be written, and its reply behind those that are awaited.
-    pub(super) fn send(&mut self, request: &Request, expected: Expected) {
-        self.dialect.ask(request, &mut self.out);
-        self.expected.push_back(expected);
+    pub(super) fn send(&mut self, request: &Request, pending: PendingRequest) {
+        self.codec.encode(request, &mut self.out);
+        self.pending.push_back(pending);
     }
 
     /// The next reply of what was read.
-    pub(super) fn step(&mut self) -> anyhow::Result<Option<Reply>> {
-        self.dialect.step(&mut self.out)
+    pub(super) fn next_reply(&mut self) -> anyhow::Result<Option<Reply>> {
+        self.codec.decode(&mut self.out)
     }
 
     /// Writes what the socket takes.
@@ -101,14 +101,14 @@ impl Connection {
             match self.stream.write(&self.out) {
                 Ok(count) => self.out.advance(count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.blocked = true;
+                    self.write_blocked = true;
                     return Ok(());
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        self.blocked = false;
+        self.write_blocked = false;
         Ok(())
     }
 
@@ -120,7 +120,7 @@ impl Connection {
                 "the server closed the connection",
             )),
             Ok(count) => {
-                self.dialect.feed(&scratch[..count]);
+                self.codec.feed(&scratch[..count]);
                 Ok(())
             }
             Err(error)

@@ -12,8 +12,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
 use super::tally::{Step, Tally};
-use super::thread::{body, thread_cpu};
-use super::{Times, nanos};
+use super::thread::{random_body, thread_cpu};
+use super::{Timing, nanos};
 use crate::plan::{Mix, Plan};
 
 /// `etcdserverpb.PutRequest`, as far as it is used.
@@ -51,17 +51,17 @@ pub(super) struct EtcdThread {
     mix: Mix,
     depth: usize,
     body: Bytes,
-    run: String,
-    times: Times,
+    run_id: String,
+    timing: Timing,
 }
 
 impl EtcdThread {
     /// Opens the connections of thread number `index`. The keys are named after `run`.
     pub(super) fn connect(
         plan: &Plan,
-        run: &str,
+        run_id: &str,
         index: usize,
-        times: Times,
+        timing: Timing,
     ) -> anyhow::Result<Self> {
         let load = &plan.load;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -70,50 +70,50 @@ impl EtcdThread {
         let mut channels = Vec::new();
         for number in (index..load.connections).step_by(load.threads) {
             let target = plan.targets[number % plan.targets.len()];
-            channels.push((number, runtime.block_on(channel(target))?));
+            channels.push((number, runtime.block_on(connect_channel(target))?));
         }
         Ok(Self {
             runtime,
             channels,
             mix: load.mix,
             depth: load.depth,
-            body: body(load.body_bytes),
-            run: run.to_owned(),
-            times,
+            body: random_body(load.body_bytes),
+            run_id: run_id.to_owned(),
+            timing,
         })
     }
 
     /// Drives until the time is over and everything is answered.
     pub(super) fn run(self) -> anyhow::Result<Tally> {
-        let base = Instant::now();
+        let start = Instant::now();
         let tally = Rc::new(RefCell::new(Tally::new()));
-        let all = tokio::task::LocalSet::new();
+        let tasks = tokio::task::LocalSet::new();
         for (number, channel) in &self.channels {
-            for place in 0..self.depth {
-                let client = Client {
+            for slot in 0..self.depth {
+                let client = EtcdClient {
                     grpc: tonic::client::Grpc::new(channel.clone()),
-                    name: format!("bench-{}-{number}-{place}-", self.run),
+                    key_prefix: format!("bench-{}-{number}-{slot}-", self.run_id),
                     mix: self.mix,
                     body: self.body.clone(),
-                    times: self.times,
-                    base,
+                    timing: self.timing,
+                    start,
                     tally: Rc::clone(&tally),
                 };
-                all.spawn_local(client.drive());
+                tasks.spawn_local(client.run());
             }
         }
-        let times = self.times;
-        let cpu = all.spawn_local(async move {
-            let wait_until = |moment: u64| {
-                tokio::time::sleep_until((base + Duration::from_nanos(moment)).into())
+        let timing = self.timing;
+        let cpu = tasks.spawn_local(async move {
+            let wait_until = |offset: u64| {
+                tokio::time::sleep_until((start + Duration::from_nanos(offset)).into())
             };
-            wait_until(times.measured_from).await;
+            wait_until(timing.measure_start).await;
             let before = thread_cpu();
-            wait_until(times.until).await;
+            wait_until(timing.measure_end).await;
             thread_cpu().saturating_sub(before)
         });
         let cpu = self.runtime.block_on(async {
-            all.await;
+            tasks.await;
             cpu.await
         })?;
         drop(self.channels);
@@ -126,7 +126,7 @@ impl EtcdThread {
     }
 }
 
-async fn channel(target: SocketAddr) -> anyhow::Result<Channel> {
+async fn connect_channel(target: SocketAddr) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{target}"))?
         .tcp_nodelay(true)
         .connect_timeout(Duration::from_secs(10));
@@ -137,89 +137,89 @@ async fn channel(target: SocketAddr) -> anyhow::Result<Channel> {
 }
 
 /// Finds out whether a member takes a key, within `patience`.
-pub(super) fn prove(target: SocketAddr, patience: Duration) -> anyhow::Result<()> {
+pub(super) fn check_serving(target: SocketAddr, timeout: Duration) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let times = Times {
-        measured_from: 0,
-        until: 0,
-        patience: nanos(patience),
+    let timing = Timing {
+        measure_start: 0,
+        measure_end: 0,
+        timeout: nanos(timeout),
     };
     runtime.block_on(async {
-        let mut client = Client {
-            grpc: tonic::client::Grpc::new(channel(target).await?),
-            name: String::new(),
+        let mut client = EtcdClient {
+            grpc: tonic::client::Grpc::new(connect_channel(target).await?),
+            key_prefix: String::new(),
             mix: Mix::Cycle,
             body: Bytes::from_static(b"proof"),
-            times,
-            base: Instant::now(),
+            timing,
+            start: Instant::now(),
             tally: Rc::new(RefCell::new(Tally::new())),
         };
         let key = Bytes::from_static(b"bench-proof");
-        tokio::time::timeout(patience, client.operation(key)).await?
+        tokio::time::timeout(timeout, client.run_operation(key)).await?
     })
 }
 
 /// One that has one operation under way at a time.
-struct Client {
+struct EtcdClient {
     grpc: tonic::client::Grpc<Channel>,
-    name: String,
+    key_prefix: String,
     mix: Mix,
     body: Bytes,
-    times: Times,
-    base: Instant,
+    timing: Timing,
+    start: Instant,
     tally: Rc<RefCell<Tally>>,
 }
 
-impl Client {
-    async fn drive(mut self) {
+impl EtcdClient {
+    async fn run(mut self) {
         let mut number = 0u64;
-        let patience = Duration::from_nanos(self.times.patience);
-        while nanos(self.base.elapsed()) < self.times.until {
+        let timeout = Duration::from_nanos(self.timing.timeout);
+        while nanos(self.start.elapsed()) < self.timing.measure_end {
             number += 1;
-            let key = Bytes::from(format!("{}{number}", self.name));
-            let done = tokio::time::timeout(patience, self.operation(key)).await;
-            let why = match done {
+            let key = Bytes::from(format!("{}{number}", self.key_prefix));
+            let result = tokio::time::timeout(timeout, self.run_operation(key)).await;
+            let reason = match result {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => format!("{error:#}"),
-                Err(_) => format!("no reply came for {} s", patience.as_secs()),
+                Err(_) => format!("no reply came for {} s", timeout.as_secs()),
             };
-            self.tally.borrow_mut().fail(|| why);
+            self.tally.borrow_mut().record_failure(|| reason);
             return;
         }
     }
 
-    async fn operation(&mut self, key: Bytes) -> anyhow::Result<()> {
-        let begun = nanos(self.base.elapsed());
+    async fn run_operation(&mut self, key: Bytes) -> anyhow::Result<()> {
+        let start = nanos(self.start.elapsed());
         let put = PutRequest {
             key: key.clone(),
             value: self.body.clone(),
         };
         let _: PutResponse = self.call("/etcdserverpb.KV/Put", put).await?;
-        let mut now = self.record(Step::Put, begun);
+        let mut now = self.record(Step::Put, start);
         if self.mix == Mix::Cycle {
-            let answer: DeleteRangeResponse = self
+            let response: DeleteRangeResponse = self
                 .call("/etcdserverpb.KV/DeleteRange", DeleteRangeRequest { key })
                 .await?;
-            anyhow::ensure!(answer.deleted == 1, "{} keys deleted", answer.deleted);
+            anyhow::ensure!(response.deleted == 1, "{} keys deleted", response.deleted);
             self.record(Step::Delete, now);
-            now = self.record(Step::Cycle, begun);
+            now = self.record(Step::Cycle, start);
         }
-        if self.counts(now) {
+        if self.is_measured(now) {
             self.tally.borrow_mut().operations += 1;
         }
         Ok(())
     }
 
-    fn counts(&self, moment: u64) -> bool {
-        (self.times.measured_from..self.times.until).contains(&moment)
+    fn is_measured(&self, time: u64) -> bool {
+        (self.timing.measure_start..self.timing.measure_end).contains(&time)
     }
 
-    fn record(&self, step: Step, since: u64) -> u64 {
-        let now = nanos(self.base.elapsed());
-        if self.counts(now) {
-            self.tally.borrow_mut().record(step, now - since);
+    fn record(&self, step: Step, step_start: u64) -> u64 {
+        let now = nanos(self.start.elapsed());
+        if self.is_measured(now) {
+            self.tally.borrow_mut().record(step, now - step_start);
         }
         now
     }
@@ -232,10 +232,10 @@ impl Client {
         self.grpc.ready().await?;
         let path = PathAndQuery::from_str(path)?;
         let codec = ProstCodec::<Q, A>::default();
-        let answer = self
+        let response = self
             .grpc
             .unary(tonic::Request::new(request), path, codec)
             .await?;
-        Ok(answer.into_inner())
+        Ok(response.into_inner())
     }
 }

@@ -34,7 +34,7 @@ impl Step {
 }
 
 /// Failures that are kept in words; the rest are only counted.
-const FAILURES_KEPT: usize = 5;
+const FAILURE_MESSAGES_MAX: usize = 5;
 
 /// What one thread saw, or several together.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(super) struct Tally {
     pub(super) failed: u64,
     pub(super) failures: Vec<String>,
     /// In nanoseconds.
-    pub(super) steps: BTreeMap<Step, Histogram<u64>>,
+    pub(super) latencies: BTreeMap<Step, Histogram<u64>>,
     /// What the thread itself used in the measured time.
     pub(super) cpu: Duration,
 }
@@ -55,36 +55,36 @@ impl Tally {
             operations: 0,
             failed: 0,
             failures: Vec::new(),
-            steps: BTreeMap::new(),
+            latencies: BTreeMap::new(),
             cpu: Duration::ZERO,
         }
     }
 
     /// Counts a step that took `nanos`.
     pub(super) fn record(&mut self, step: Step, nanos: u64) {
-        let histogram = self.steps.entry(step).or_insert_with(empty_histogram);
+        let histogram = self.latencies.entry(step).or_insert_with(empty_histogram);
         histogram.saturating_record(nanos);
     }
 
     /// Counts an operation that did not get the answer that it should have.
-    pub(super) fn fail(&mut self, why: impl FnOnce() -> String) {
+    pub(super) fn record_failure(&mut self, message: impl FnOnce() -> String) {
         self.failed += 1;
-        if self.failures.len() < FAILURES_KEPT {
-            self.failures.push(why());
+        if self.failures.len() < FAILURE_MESSAGES_MAX {
+            self.failures.push(message());
         }
     }
 
     /// Takes in what another thread saw, except its CPU.
-    pub(super) fn add(&mut self, other: &Self) {
+    pub(super) fn merge(&mut self, other: &Self) {
         self.operations += other.operations;
         self.failed += other.failed;
-        let room = FAILURES_KEPT.saturating_sub(self.failures.len());
+        let capacity = FAILURE_MESSAGES_MAX.saturating_sub(self.failures.len());
         self.failures
-            .extend(other.failures.iter().take(room).cloned());
-        for (step, histogram) in &other.steps {
-            let sum = self.steps.entry(*step).or_insert_with(empty_histogram);
+            .extend(other.failures.iter().take(capacity).cloned());
+        for (step, histogram) in &other.latencies {
+            let merged = self.latencies.entry(*step).or_insert_with(empty_histogram);
             // Both have the same bounds, so nothing is out of range.
-            let _ = sum.add(histogram);
+            let _ = merged.add(histogram);
         }
     }
 }

@@ -8,12 +8,12 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::Request;
 
-use super::actor::{Actor, Roaming, Stage};
+use super::actor::{Actor, ActorContext, TubeRotation};
+use super::codec::{CodecOptions, Protocol, new_codec};
 use super::connection::Connection;
-use super::dialect::{Place, Tongue, dialect};
-use super::pace::Pace;
+use super::pacer::Pacer;
 use super::tally::Tally;
-use super::{Times, nanos};
+use super::{Timing, nanos};
 use crate::plan::{Mix, Plan};
 
 /// Bytes read from a socket at once.
@@ -21,9 +21,9 @@ const SCRATCH_BYTES: usize = 64 << 10;
 /// Sockets that are looked at between two looks at the clock.
 const EVENTS_MAX: usize = 256;
 /// How long an answer may take before the run.
-const OPEN_MAX: Duration = Duration::from_secs(10);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long news of a stream takes from one NATS server to the others, generously.
-const NATS_HEARS: Duration = Duration::from_millis(200);
+const NATS_PROPAGATION_DELAY: Duration = Duration::from_millis(200);
 /// Failed operations after which a thread gives up: more of the same says nothing new.
 const FAILURES_MAX: u64 = 100;
 
@@ -32,10 +32,10 @@ const FAILURES_MAX: u64 = 100;
 pub(super) struct DriverThread {
     connections: Vec<Connection>,
     /// Which actor a connection belongs to.
-    actor_of: Vec<usize>,
+    actor_by_connection: Vec<usize>,
     actors: Vec<Actor>,
-    pace: Option<Pace>,
-    times: Times,
+    pacer: Option<Pacer>,
+    timing: Timing,
     tally: Tally,
     epoll: rustix::fd::OwnedFd,
 }
@@ -44,29 +44,29 @@ impl DriverThread {
     /// Opens the connections of thread number `index`. The tubes are named after `run`.
     pub(super) fn connect(
         plan: &Plan,
-        run: &str,
+        run_id: &str,
         index: usize,
-        times: Times,
+        timing: Timing,
     ) -> anyhow::Result<Self> {
         let load = &plan.load;
         let target = |number: usize| plan.targets[number % plan.targets.len()];
-        let body = body(load.body_bytes);
-        let roamed: Arc<[TubeName]> = (0..load.roam)
+        let body = random_body(load.body_bytes);
+        let rotation_tubes: Arc<[TubeName]> = (0..load.roam)
             .map(|number| TubeName::parse(format!("roam-{number}").as_bytes()))
             .collect::<Result<_, _>>()?;
 
         let mut thread = Self {
             connections: Vec::new(),
-            actor_of: Vec::new(),
+            actor_by_connection: Vec::new(),
             actors: Vec::new(),
-            pace: load.rate.map(|rate| Pace::new(rate, index, load.threads)),
-            times,
+            pacer: load.rate.map(|rate| Pacer::new(rate, index, load.threads)),
+            timing,
             tally: Tally::new(),
             epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
         };
         for number in (index..load.connections).step_by(load.threads) {
             let actor = thread.actors.len();
-            let shared = if load.mix == Mix::Delivery {
+            let tube_number = if load.mix == Mix::Delivery {
                 number
             } else {
                 number % load.tubes
@@ -74,34 +74,35 @@ impl DriverThread {
             let name = load
                 .tube
                 .clone()
-                .unwrap_or_else(|| format!("bench-{run}-{shared}"));
+                .unwrap_or_else(|| format!("bench-{run_id}-{tube_number}"));
             let tube = TubeName::parse(name.as_bytes())?;
-            let founds_tube = load.mix == Mix::Delivery || number < load.tubes;
-            let add = |thread: &mut Self, at: usize, first: &[Request], side: usize| {
-                let place = Place {
-                    number: 2 * number + side,
-                    founds_tube,
-                    depth: load.depth,
-                    batch: load.batch,
+            let creates_tube = load.mix == Mix::Delivery || number < load.tubes;
+            let add =
+                |thread: &mut Self, target_index: usize, setup: &[Request], role_offset: usize| {
+                    let options = CodecOptions {
+                        connection_id: 2 * number + role_offset,
+                        creates_tube,
+                        depth: load.depth,
+                        batch: load.batch,
+                    };
+                    thread.add_connection(plan, target(target_index), options, setup, actor)
                 };
-                thread.add(plan, target(at), place, first, actor)
-            };
-            let put_there = Request::Use(tube.clone());
+            let use_tube = Request::Use(tube.clone());
             let watch_only = [
                 Request::Watch(tube),
                 Request::Ignore(TubeName::parse(b"default")?),
             ];
             let (producer, worker) = match load.mix {
-                Mix::Put => (add(&mut thread, number, &[put_there], 0)?, None),
+                Mix::Put => (add(&mut thread, number, &[use_tube], 0)?, None),
                 Mix::Cycle => {
                     let [watch, ignore] = watch_only;
                     (
-                        add(&mut thread, number, &[put_there, watch, ignore], 0)?,
+                        add(&mut thread, number, &[use_tube, watch, ignore], 0)?,
                         None,
                     )
                 }
                 Mix::Delivery => {
-                    let producer = add(&mut thread, number, &[put_there], 0)?;
+                    let producer = add(&mut thread, number, &[use_tube], 0)?;
                     (
                         producer,
                         Some(add(&mut thread, number + 1, &watch_only, 1)?),
@@ -114,72 +115,77 @@ impl DriverThread {
                 worker,
                 load.depth,
                 body.clone(),
-                (!roamed.is_empty()).then(|| Roaming::new(Arc::clone(&roamed), number * 31)),
+                (!rotation_tubes.is_empty())
+                    .then(|| TubeRotation::new(Arc::clone(&rotation_tubes), number * 31)),
             ));
         }
         Ok(thread)
     }
 
-    fn add(
+    fn add_connection(
         &mut self,
         plan: &Plan,
         target: std::net::SocketAddr,
-        place: Place,
-        first: &[Request],
+        options: CodecOptions,
+        setup: &[Request],
         actor: usize,
     ) -> anyhow::Result<usize> {
-        let tongue = plan.load.dialect;
-        let dialect = dialect(tongue, place).context("this dialect needs a driver of its own")?;
-        let connection = Connection::open(target, dialect, first, OPEN_MAX)?;
+        let protocol = plan.load.dialect;
+        let codec =
+            new_codec(protocol, options).context("this dialect needs a driver of its own")?;
+        let connection = Connection::open(target, codec, setup, SETUP_TIMEOUT)?;
         connection.stream.set_nonblocking(true)?;
-        if place.founds_tube && tongue == Tongue::Nats {
+        if options.creates_tube && protocol == Protocol::Nats {
             // The other servers hear of a new stream a moment later, and until then nobody answers there.
-            std::thread::sleep(NATS_HEARS);
+            std::thread::sleep(NATS_PROPAGATION_DELAY);
         }
         let index = self.connections.len();
         let data = epoll::EventData::new_u64(index as u64);
         epoll::add(&self.epoll, &connection.stream, data, epoll::EventFlags::IN)?;
         self.connections.push(connection);
-        self.actor_of.push(actor);
+        self.actor_by_connection.push(actor);
         Ok(index)
     }
 
     /// Drives until the time is over and everything is answered.
     pub(super) fn run(mut self) -> anyhow::Result<Tally> {
-        let base = Instant::now();
+        let start = Instant::now();
         let mut scratch = vec![0; SCRATCH_BYTES];
         let mut events = Vec::with_capacity(EVENTS_MAX);
-        let mut touched: Vec<usize> = Vec::new();
+        let mut to_flush: Vec<usize> = Vec::new();
         let mut cpu_at_start: Option<Duration> = None;
         let mut cpu_at_end: Option<Duration> = None;
         let mut last_reply = 0;
 
-        self.start(nanos(base.elapsed()));
-        touched.extend(0..self.connections.len());
+        self.start_actors(nanos(start.elapsed()));
+        to_flush.extend(0..self.connections.len());
         loop {
-            let now = nanos(base.elapsed());
-            if cpu_at_start.is_none() && now >= self.times.measured_from {
+            let now = nanos(start.elapsed());
+            if cpu_at_start.is_none() && now >= self.timing.measure_start {
                 cpu_at_start = Some(thread_cpu());
             }
-            if cpu_at_end.is_none() && now >= self.times.until {
+            if cpu_at_end.is_none() && now >= self.timing.measure_end {
                 cpu_at_end = Some(thread_cpu());
             }
-            self.send_what_is_due(now, &mut touched);
-            self.flush(&mut touched)?;
+            self.start_due_operations(now, &mut to_flush);
+            self.flush(&mut to_flush)?;
 
-            if now >= self.times.until && self.actors.iter().all(|actor| self.is_done(actor)) {
+            if now >= self.timing.measure_end && self.actors.iter().all(|actor| self.is_done(actor))
+            {
                 break;
             }
-            if self.tally.failed >= FAILURES_MAX || self.connections.iter().all(|it| it.dead) {
+            if self.tally.failed >= FAILURES_MAX
+                || self.connections.iter().all(|connection| connection.failed)
+            {
                 break;
             }
-            if now.saturating_sub(last_reply) > self.times.patience {
-                self.give_up();
+            if now.saturating_sub(last_reply) > self.timing.timeout {
+                self.fail_unfinished();
                 break;
             }
 
             events.clear();
-            let timeout = self.until_next(now);
+            let timeout = self.poll_timeout(now);
             match epoll::wait(
                 &self.epoll,
                 rustix::buffer::spare_capacity(&mut events),
@@ -190,92 +196,92 @@ impl DriverThread {
             }
             for event in &events {
                 let index = usize::try_from(event.data.u64())?;
-                let now = nanos(base.elapsed());
-                if self.read(index, now, &mut scratch) {
+                let now = nanos(start.elapsed());
+                if self.read_replies(index, now, &mut scratch) {
                     last_reply = now;
                 }
-                touched.push(index);
-                let actor = &self.actors[self.actor_of[index]];
-                touched.push(actor.producer);
-                touched.extend(actor.worker);
+                to_flush.push(index);
+                let actor = &self.actors[self.actor_by_connection[index]];
+                to_flush.push(actor.producer);
+                to_flush.extend(actor.worker);
             }
         }
-        let (start, end) = (
+        let (cpu_start, cpu_end) = (
             cpu_at_start.unwrap_or_default(),
             cpu_at_end.unwrap_or_else(thread_cpu),
         );
-        self.tally.cpu = end.saturating_sub(start);
+        self.tally.cpu = cpu_end.saturating_sub(cpu_start);
         Ok(self.tally)
     }
 
-    fn stage<'a>(
+    fn actor_context<'a>(
         connections: &'a mut [Connection],
         tally: &'a mut Tally,
-        times: Times,
+        timing: Timing,
         now: u64,
         open_loop: bool,
-    ) -> Stage<'a> {
-        Stage {
+    ) -> ActorContext<'a> {
+        ActorContext {
             connections,
             tally,
             now,
-            measured_from: times.measured_from,
-            until: times.until,
+            measure_start: timing.measure_start,
+            measure_end: timing.measure_end,
             open_loop,
         }
     }
 
-    fn start(&mut self, now: u64) {
-        let open_loop = self.pace.is_some();
-        let mut stage = Self::stage(
+    fn start_actors(&mut self, now: u64) {
+        let open_loop = self.pacer.is_some();
+        let mut context = Self::actor_context(
             &mut self.connections,
             &mut self.tally,
-            self.times,
+            self.timing,
             now,
             open_loop,
         );
         for actor in &mut self.actors {
-            actor.prepare(&mut stage);
+            actor.start_worker(&mut context);
             if !open_loop {
-                actor.fill(&mut stage);
+                actor.fill_pipeline(&mut context);
             }
         }
     }
 
-    fn send_what_is_due(&mut self, now: u64, touched: &mut Vec<usize>) {
-        let Some(pace) = &mut self.pace else { return };
-        let last = now.min(self.times.until.saturating_sub(1));
-        let mut stage = Self::stage(
+    fn start_due_operations(&mut self, now: u64, to_flush: &mut Vec<usize>) {
+        let Some(pacer) = &mut self.pacer else { return };
+        let cutoff = now.min(self.timing.measure_end.saturating_sub(1));
+        let mut context = Self::actor_context(
             &mut self.connections,
             &mut self.tally,
-            self.times,
+            self.timing,
             now,
             true,
         );
-        while pace.due() <= last {
-            let (number, due) = pace.take();
+        while pacer.next_due() <= cutoff {
+            let (number, due) = pacer.advance();
             let actor = (number % self.actors.len() as u64) as usize;
-            self.actors[actor].intend(due, &mut stage);
-            touched.push(self.actors[actor].producer);
+            self.actors[actor].on_due(due, &mut context);
+            to_flush.push(self.actors[actor].producer);
         }
     }
 
     /// True if no answer is to come any more.
     fn is_done(&self, actor: &Actor) -> bool {
-        let dead = |index: usize| self.connections[index].dead;
-        actor.is_idle() || dead(actor.producer) || actor.worker.is_some_and(dead)
+        let has_failed = |index: usize| self.connections[index].failed;
+        actor.is_idle() || has_failed(actor.producer) || actor.worker.is_some_and(has_failed)
     }
 
     /// How long nothing needs to be done unless a reply comes.
-    fn until_next(&self, now: u64) -> Timespec {
-        let mut next = now + 100_000_000;
-        if now < self.times.until {
-            next = next.min(self.times.until);
-            if let Some(pace) = &self.pace {
-                next = next.min(pace.due());
+    fn poll_timeout(&self, now: u64) -> Timespec {
+        let mut wake_at = now + 100_000_000;
+        if now < self.timing.measure_end {
+            wake_at = wake_at.min(self.timing.measure_end);
+            if let Some(pacer) = &self.pacer {
+                wake_at = wake_at.min(pacer.next_due());
             }
         }
-        let nanos = next.saturating_sub(now);
+        let nanos = wake_at.saturating_sub(now);
         Timespec {
             tv_sec: (nanos / 1_000_000_000) as i64,
             tv_nsec: (nanos % 1_000_000_000) as i64,
@@ -283,55 +289,55 @@ impl DriverThread {
     }
 
     /// Takes all replies that are there. True if there was one.
-    fn read(&mut self, index: usize, now: u64, scratch: &mut [u8]) -> bool {
-        let actor = &mut self.actors[self.actor_of[index]];
-        if self.connections[index].dead {
+    fn read_replies(&mut self, index: usize, now: u64, scratch: &mut [u8]) -> bool {
+        let actor = &mut self.actors[self.actor_by_connection[index]];
+        if self.connections[index].failed {
             return false;
         }
         if let Err(error) = self.connections[index].read(scratch) {
-            self.kill(index, &error.to_string());
+            self.fail_connection(index, &error.to_string());
             return false;
         }
-        let open_loop = self.pace.is_some();
-        let mut stage = Self::stage(
+        let open_loop = self.pacer.is_some();
+        let mut context = Self::actor_context(
             &mut self.connections,
             &mut self.tally,
-            self.times,
+            self.timing,
             now,
             open_loop,
         );
-        let mut any = false;
+        let mut got_reply = false;
         loop {
-            match stage.connections[index].step() {
-                Ok(Some(reply)) => match stage.connections[index].expected.pop_front() {
-                    Some(expected) => actor.take(&reply, expected, &mut stage),
-                    None => stage
+            match context.connections[index].next_reply() {
+                Ok(Some(reply)) => match context.connections[index].pending.pop_front() {
+                    Some(pending) => actor.on_reply(&reply, pending, &mut context),
+                    None => context
                         .tally
-                        .fail(|| format!("{reply:?} came without a request")),
+                        .record_failure(|| format!("{reply:?} came without a request")),
                 },
                 Ok(None) => break,
-                Err(bad) => {
-                    self.kill(index, &format!("{bad:#}"));
-                    return any;
+                Err(decode_error) => {
+                    self.fail_connection(index, &format!("{decode_error:#}"));
+                    return got_reply;
                 }
             }
-            any = true;
+            got_reply = true;
         }
-        any
+        got_reply
     }
 
-    fn flush(&mut self, touched: &mut Vec<usize>) -> anyhow::Result<()> {
-        for index in touched.drain(..) {
+    fn flush(&mut self, to_flush: &mut Vec<usize>) -> anyhow::Result<()> {
+        for index in to_flush.drain(..) {
             let connection = &mut self.connections[index];
-            if connection.dead || connection.out.is_empty() {
+            if connection.failed || connection.out.is_empty() {
                 continue;
             }
-            let was_blocked = connection.blocked;
+            let was_blocked = connection.write_blocked;
             if let Err(error) = connection.flush() {
-                self.kill(index, &error.to_string());
-            } else if was_blocked != connection.blocked {
+                self.fail_connection(index, &error.to_string());
+            } else if was_blocked != connection.write_blocked {
                 let mut flags = epoll::EventFlags::IN;
-                flags.set(epoll::EventFlags::OUT, connection.blocked);
+                flags.set(epoll::EventFlags::OUT, connection.write_blocked);
                 let data = epoll::EventData::new_u64(index as u64);
                 epoll::modify(&self.epoll, &connection.stream, data, flags)?;
             }
@@ -340,22 +346,22 @@ impl DriverThread {
     }
 
     /// A connection is lost, and with it every answer that it owed.
-    fn kill(&mut self, index: usize, why: &str) {
+    fn fail_connection(&mut self, index: usize, reason: &str) {
         let connection = &mut self.connections[index];
-        connection.dead = true;
-        let (target, owed) = (connection.target, connection.expected.len().max(1));
+        connection.failed = true;
+        let (target, unanswered) = (connection.target, connection.pending.len().max(1));
         // The socket stays open until the end; it only must not wake the loop any more.
         let _ = epoll::delete(&self.epoll, &connection.stream);
-        for _ in 0..owed {
-            self.tally.fail(|| format!("{target}: {why}"));
+        for _ in 0..unanswered {
+            self.tally.record_failure(|| format!("{target}: {reason}"));
         }
     }
 
-    fn give_up(&mut self) {
-        let seconds = self.times.patience / 1_000_000_000;
+    fn fail_unfinished(&mut self) {
+        let seconds = self.timing.timeout / 1_000_000_000;
         let unfinished: usize = self.actors.iter().map(Actor::unfinished).sum();
         for _ in 0..unfinished.max(1) {
-            self.tally.fail(|| {
+            self.tally.record_failure(|| {
                 format!(
                     "no reply came for {seconds} s while {unfinished} operations were under way"
                 )
@@ -374,7 +380,7 @@ pub(super) fn thread_cpu() -> Duration {
 }
 
 /// Bytes that no compression makes shorter, the same for each run.
-pub(crate) fn body(bytes: usize) -> Bytes {
+pub(crate) fn random_body(bytes: usize) -> Bytes {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut body = Vec::with_capacity(bytes + 8);
     while body.len() < bytes {

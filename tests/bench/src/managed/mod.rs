@@ -10,11 +10,11 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 
 use self::workload::{Sample, System, Workload};
-use crate::comparison::Comparison;
-use crate::drive::{SQS_BATCH_MAX, Tongue};
-use crate::pair::median_of;
+use crate::comparison::ComparisonArgs;
+use crate::drive::{Protocol, SQS_BATCH_MAX};
+use crate::pair::median;
 use crate::plan::Mix;
-use crate::servers::{Server, Site};
+use crate::servers::{Server, WorkDir};
 use crate::{machine, table};
 
 /// `trellis-bench managed`
@@ -23,7 +23,7 @@ use crate::{machine, table};
 #[command(args_override_self = true)]
 pub(crate) struct ManagedArgs {
     #[command(flatten)]
-    comparison: Comparison,
+    comparison: ComparisonArgs,
     /// The number of messages that wait for webhooks.
     #[arg(long, default_value_t = 100_000)]
     backlog: usize,
@@ -60,12 +60,12 @@ struct Row {
     baseline: (&'static str, Workload),
 }
 
-const ONE_WEBHOOK: Workload = Workload::Webhooks(1, Some(256));
+const ONE_WEBHOOK_QUEUE: Workload = Workload::Webhooks(1, Some(256));
 
 const ROWS: [Row; 7] = [
     Row {
         id: "webhooks",
-        subject: ("Webhooks into nginx, concurrency 256", ONE_WEBHOOK),
+        subject: ("Webhooks into nginx, concurrency 256", ONE_WEBHOOK_QUEUE),
         baseline: ("Cycles, 256 connections", Workload::Cycles(256)),
     },
     Row {
@@ -74,7 +74,7 @@ const ROWS: [Row; 7] = [
             "Webhooks from 1,000 queues",
             Workload::Webhooks(1_000, None),
         ),
-        baseline: ("Webhooks from one queue", ONE_WEBHOOK),
+        baseline: ("Webhooks from one queue", ONE_WEBHOOK_QUEUE),
     },
     Row {
         id: "lone",
@@ -85,17 +85,20 @@ const ROWS: [Row; 7] = [
         id: "sends",
         subject: (
             "HTTP sends, 64 connections to one node",
-            Workload::Sends(Tongue::Http),
+            Workload::Sends(Protocol::Http),
         ),
-        baseline: ("Puts", Workload::Sends(Tongue::Beanstalk)),
+        baseline: ("Puts", Workload::Sends(Protocol::Beanstalk)),
     },
     Row {
         id: "batches",
         subject: (
             "HTTP send, pull and settle, batches of 100",
-            Workload::Batches(Tongue::Http),
+            Workload::Batches(Protocol::Http),
         ),
-        baseline: ("NATS, 3 replicas, synced", Workload::Batches(Tongue::Nats)),
+        baseline: (
+            "NATS, 3 replicas, synced",
+            Workload::Batches(Protocol::Nats),
+        ),
     },
     Row {
         id: "put-cpu",
@@ -121,20 +124,20 @@ const ROWS: [Row; 7] = [
     },
 ];
 
-const SQS_SINGLY: (&str, Workload) = (
+const SQS_SINGLE_MESSAGES: (&str, Workload) = (
     "SQS send, receive and delete, 64 connections",
-    Workload::Messages(Tongue::Sqs, 1),
+    Workload::Messages(Protocol::Sqs, 1),
 );
 const SQS_BATCHES: (&str, Workload) = (
     "SQS batches of 10, 64 connections",
-    Workload::Messages(Tongue::Sqs, SQS_BATCH_MAX),
+    Workload::Messages(Protocol::Sqs, SQS_BATCH_MAX),
 );
 
 /// A separate table, because it needs Java.
 const SQS_ROWS: [Row; 4] = [
     Row {
         id: "sqs-elasticmq",
-        subject: SQS_SINGLY,
+        subject: SQS_SINGLE_MESSAGES,
         baseline: ("ElasticMQ in memory", Workload::ElasticMq(1)),
     },
     Row {
@@ -144,17 +147,20 @@ const SQS_ROWS: [Row; 4] = [
     },
     Row {
         id: "sqs-v1",
-        subject: SQS_SINGLY,
-        baseline: ("HTTP API", Workload::Messages(Tongue::Http, 1)),
+        subject: SQS_SINGLE_MESSAGES,
+        baseline: ("HTTP API", Workload::Messages(Protocol::Http, 1)),
     },
     Row {
         id: "sqs-batches-v1",
         subject: SQS_BATCHES,
-        baseline: ("HTTP API", Workload::Messages(Tongue::Http, SQS_BATCH_MAX)),
+        baseline: (
+            "HTTP API",
+            Workload::Messages(Protocol::Http, SQS_BATCH_MAX),
+        ),
     },
 ];
 
-const HEAD: [&str; 7] = [
+const HEADER: [&str; 7] = [
     "Workload",
     "Result",
     "Baseline",
@@ -173,14 +179,14 @@ pub(crate) fn run(args: &ManagedArgs) -> anyhow::Result<bool> {
     ensure!(comparison.rounds >= 1, "--rounds must be at least 1");
     ensure!(args.backlog >= 1_000, "--backlog must be at least 1000");
     ensure!(args.jvm_warm_up > 0.0, "--jvm-warm-up must be more than 0");
-    let site = Site::new(&comparison.data_dir)?;
-    println!("{}", machine::described(&comparison.data_dir));
+    let work_dir = WorkDir::new(&comparison.data_dir)?;
+    println!("{}", machine::describe(&comparison.data_dir));
     println!("medians of {} pairs of runs\n", comparison.rounds);
-    let (mut measured, mut is_complete) = (Vec::new(), true);
+    let (mut results, mut is_complete) = (Vec::new(), true);
     let mut elasticmq = None;
     for row in selected_rows(args) {
-        match measure_row(row, args, &site, &mut elasticmq) {
-            Ok(pairs) => measured.push((row, pairs)),
+        match measure_row(row, args, &work_dir, &mut elasticmq) {
+            Ok(pairs) => results.push((row, pairs)),
             Err(error) => {
                 eprintln!("trellis-bench: {}: {error:#}", row.id);
                 is_complete = false;
@@ -189,10 +195,13 @@ pub(crate) fn run(args: &ManagedArgs) -> anyhow::Result<bool> {
     }
     print!(
         "{}",
-        table::grid(&HEAD, measured.iter().map(|(row, pairs)| cells(row, pairs)))
+        table::format_table(
+            &HEADER,
+            results.iter().map(|(row, pairs)| table_row(row, pairs))
+        )
     );
-    let by_id = measured.iter().map(|(row, pairs)| (row.id, pairs));
-    comparison.write(&by_id.collect::<std::collections::BTreeMap<_, _>>())?;
+    let by_id = results.iter().map(|(row, pairs)| (row.id, pairs));
+    comparison.write_json(&by_id.collect::<std::collections::BTreeMap<_, _>>())?;
     Ok(is_complete)
 }
 
@@ -212,29 +221,29 @@ fn selected_rows(args: &ManagedArgs) -> Vec<&'static Row> {
 fn measure_row(
     row: &Row,
     args: &ManagedArgs,
-    site: &Site,
+    work_dir: &WorkDir,
     elasticmq: &mut Option<Server>,
 ) -> anyhow::Result<Vec<Pair>> {
     if !matches!(row.baseline.1, Workload::ElasticMq(_)) {
         *elasticmq = None;
     } else if let (None, Some(jars)) = (&elasticmq, &args.elasticmq) {
-        *elasticmq = Some(sqs::warm_elasticmq(jars, args, site)?);
+        *elasticmq = Some(sqs::start_warm_elasticmq(jars, args, work_dir)?);
     }
     (0..args.comparison.rounds)
-        .map(|_| measure_pair(row, args, site, elasticmq.as_ref()))
+        .map(|_| measure_pair(row, args, work_dir, elasticmq.as_ref()))
         .collect()
 }
 
 fn measure_pair(
     row: &Row,
     args: &ManagedArgs,
-    site: &Site,
+    work_dir: &WorkDir,
     elasticmq: Option<&Server>,
 ) -> anyhow::Result<Pair> {
     for _ in 0..args.attempts {
         let (stolen_before, total_before) = cpu_ticks()?;
-        let baseline = row.baseline.1.measure(args, site, elasticmq)?;
-        let subject = row.subject.1.measure(args, site, elasticmq)?;
+        let baseline = row.baseline.1.measure(args, work_dir, elasticmq)?;
+        let subject = row.subject.1.measure(args, work_dir, elasticmq)?;
         let (stolen, total) = cpu_ticks()?;
         let steal = 100.0 * (stolen - stolen_before) / (total - total_before);
         eprintln!(
@@ -263,22 +272,22 @@ fn cpu_ticks() -> anyhow::Result<(f64, f64)> {
     ))
 }
 
-fn cells(row: &Row, pairs: &[Pair]) -> Vec<String> {
-    let median = |pick: fn(&Pair) -> f64| median_of(pairs.iter().map(pick).collect());
-    let result = |value: f64, workload: Workload| {
+fn table_row(row: &Row, pairs: &[Pair]) -> Vec<String> {
+    let median_by = |metric: fn(&Pair) -> f64| median(pairs.iter().map(metric).collect());
+    let format_value = |value: f64, workload: Workload| {
         let decimals = usize::from(value < 100.0);
         format!("{value:.decimals$}{}", workload.unit())
     };
     let ratio: fn(&Pair) -> f64 = |(subject, baseline)| subject.value / baseline.value;
     let lowest = pairs.iter().map(ratio).fold(f64::INFINITY, f64::min);
     let highest = pairs.iter().map(ratio).fold(0.0, f64::max);
-    let peak_mib = median(|(subject, _)| subject.peak_bytes as f64) / f64::from(1 << 20);
+    let peak_mib = median_by(|(subject, _)| subject.peak_bytes as f64) / f64::from(1 << 20);
     vec![
         row.subject.0.to_owned(),
-        result(median(|(subject, _)| subject.value), row.subject.1),
+        format_value(median_by(|(subject, _)| subject.value), row.subject.1),
         row.baseline.0.to_owned(),
-        result(median(|(_, baseline)| baseline.value), row.baseline.1),
-        format!("{:.2}", median(ratio)),
+        format_value(median_by(|(_, baseline)| baseline.value), row.baseline.1),
+        format!("{:.2}", median_by(ratio)),
         format!("{lowest:.2} to {highest:.2}"),
         format!("{peak_mib:.0} MiB"),
     ]

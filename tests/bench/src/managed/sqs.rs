@@ -8,19 +8,19 @@ use serde_json::{Value, json};
 use ureq::Agent;
 
 use super::ManagedArgs;
-use crate::drive::{self, SQS_BATCH_MAX, Tongue};
+use crate::drive::{self, Protocol, SQS_BATCH_MAX};
 use crate::plan::{Load, Mix, Plan, report_failures};
-use crate::servers::{Server, Site};
+use crate::servers::{Server, WorkDir};
 
 const CONNECTIONS: usize = 64;
 const QUEUE: &str = "cycles";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The warm-up alternates between the two loads, so that the compiled code suits both.
 const WARM_UP_BATCHES: [usize; 6] = [1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX];
 
-pub(super) fn load(args: &ManagedArgs, dialect: Tongue, batch: usize) -> Load {
+pub(super) fn load(args: &ManagedArgs, protocol: Protocol, batch: usize) -> Load {
     Load {
-        dialect,
+        dialect: protocol,
         batch,
         tube: Some(QUEUE.to_owned()),
         ..args.comparison.load(Mix::Cycle, CONNECTIONS, 1)
@@ -28,29 +28,29 @@ pub(super) fn load(args: &ManagedArgs, dialect: Tongue, batch: usize) -> Load {
 }
 
 /// Returns the messages per second.
-pub(super) fn cycles(targets: &[String], load: &Load) -> anyhow::Result<f64> {
-    let figures = drive::run(&Plan::new(targets, load, &[])?)?;
-    ensure!(report_failures(&figures), "operations failed");
-    if load.dialect == Tongue::Sqs {
+pub(super) fn measure_cycles(targets: &[String], load: &Load) -> anyhow::Result<f64> {
+    let result = drive::run(&Plan::new(targets, load, &[])?)?;
+    ensure!(report_failures(&result), "operations failed");
+    if load.dialect == Protocol::Sqs {
         delete_empty_queue(&targets[0])?;
     }
-    Ok(figures.per_second)
+    Ok(result.per_second)
 }
 
 /// Starts ElasticMQ and loads it, because the JVM is slow until it has compiled the hot code.
-pub(super) fn warm_elasticmq(
+pub(super) fn start_warm_elasticmq(
     jars: &Path,
     args: &ManagedArgs,
-    site: &Site,
+    work_dir: &WorkDir,
 ) -> anyhow::Result<Server> {
-    let server = Server::elasticmq(jars, &site.launch("elasticmq")?)?;
+    let server = Server::elasticmq(jars, &work_dir.launcher("elasticmq")?)?;
     for batch in WARM_UP_BATCHES {
         let load = Load {
             warm_up: 0.0,
             seconds: args.jvm_warm_up / WARM_UP_BATCHES.len() as f64,
-            ..load(args, Tongue::Sqs, batch)
+            ..load(args, Protocol::Sqs, batch)
         };
-        let rate = cycles(&server.targets, &load)?;
+        let rate = measure_cycles(&server.targets, &load)?;
         eprintln!("ElasticMQ warm-up, batches of {batch}: {rate:.0}/s");
     }
     Ok(server)
@@ -61,7 +61,7 @@ pub(super) fn warm_elasticmq(
 fn delete_empty_queue(address: &str) -> anyhow::Result<()> {
     let config = Agent::config_builder()
         .proxy(None)
-        .timeout_global(Some(PATIENCE));
+        .timeout_global(Some(TIMEOUT));
     let agent: Agent = config.build().into();
     let call = |action: &str, body: Value| -> anyhow::Result<Value> {
         let mut response = agent

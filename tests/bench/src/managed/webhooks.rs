@@ -10,16 +10,16 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use ureq::Agent;
 
-use crate::drive::{body, send_body};
-use crate::pair::median_of;
+use crate::drive::{random_body, send_body};
+use crate::pair::median;
 
 /// The messages of one send.
-const BATCH: usize = 100;
+const BATCH_MESSAGES_MAX: usize = 100;
 /// The connections that create and fill queues.
-const FILLERS: usize = 8;
+const FILL_THREADS: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a cluster may deliver nothing.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time between lone messages, in which the cluster becomes idle.
 const LONE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -44,8 +44,8 @@ impl Api {
         let config = Agent::config_builder()
             .proxy(None)
             .http_status_as_error(false)
-            .max_idle_connections_per_host(FILLERS)
-            .timeout_global(Some(PATIENCE));
+            .max_idle_connections_per_host(FILL_THREADS)
+            .timeout_global(Some(TIMEOUT));
         Self {
             agent: config.build().into(),
             address: address.to_owned(),
@@ -85,9 +85,9 @@ impl Api {
     fn fill(&self, backlog: Backlog, receiver: &str) -> anyhow::Result<usize> {
         self.call("POST", "outgoing/pause", "")?;
         let per_queue = backlog.messages.div_ceil(backlog.queues);
-        let batch = per_queue.min(BATCH);
+        let batch = per_queue.min(BATCH_MESSAGES_MAX);
         let sends = per_queue.div_ceil(batch) * backlog.queues;
-        let messages = send_body(&body(backlog.body_bytes), batch);
+        let messages = send_body(&random_body(backlog.body_bytes), batch);
         in_parallel(backlog.queues, |number| {
             self.create_webhook(&format!("hooks-{number}"), receiver, backlog.concurrency)
         })?;
@@ -105,8 +105,10 @@ fn in_parallel(
 ) -> anyhow::Result<()> {
     thread::scope(|scope| {
         let work = &work;
-        let threads: Vec<_> = (0..FILLERS)
-            .map(|first| scope.spawn(move || (first..count).step_by(FILLERS).try_for_each(work)))
+        let threads: Vec<_> = (0..FILL_THREADS)
+            .map(|first| {
+                scope.spawn(move || (first..count).step_by(FILL_THREADS).try_for_each(work))
+            })
             .collect();
         threads
             .into_iter()
@@ -117,10 +119,12 @@ fn in_parallel(
 /// The number of jobs in all tubes and states, from beanstalkd's `stats`.
 fn count_jobs(connection: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
     connection.get_mut().write_all(b"stats\r\n")?;
-    let mut head = String::new();
-    connection.read_line(&mut head)?;
-    let length = head.trim().strip_prefix("OK ");
-    let length: usize = length.with_context(|| format!("stats: {head}"))?.parse()?;
+    let mut header = String::new();
+    connection.read_line(&mut header)?;
+    let length = header.trim().strip_prefix("OK ");
+    let length: usize = length
+        .with_context(|| format!("stats: {header}"))?
+        .parse()?;
     let mut text = vec![0; length + 2];
     connection.read_exact(&mut text)?;
     let text = String::from_utf8(text)?;
@@ -133,36 +137,36 @@ fn count_jobs(connection: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
 
 /// Returns the deliveries per second while a backlog drains. Its first and last tenth are not measured, and the
 /// measurement ends after `limit`. `tubes` is a node's beanstalkd address.
-pub(super) fn drain(
+pub(super) fn drain_rate(
     api: &Api,
-    tubes: &str,
+    beanstalk_address: &str,
     receiver: &str,
     backlog: Backlog,
     limit: Duration,
 ) -> anyhow::Result<f64> {
     let total = api.fill(backlog, receiver)?;
-    let mut connection = BufReader::new(TcpStream::connect(tubes)?);
+    let mut connection = BufReader::new(TcpStream::connect(beanstalk_address)?);
     let mut wait_for = |jobs: usize, limit: Duration| -> anyhow::Result<(usize, Instant)> {
         let deadline = Instant::now() + limit;
         loop {
             sleep(POLL_INTERVAL);
-            let (left, now) = (count_jobs(&mut connection)?, Instant::now());
-            if left <= jobs || now >= deadline {
-                return Ok((left, now));
+            let (remaining, now) = (count_jobs(&mut connection)?, Instant::now());
+            if remaining <= jobs || now >= deadline {
+                return Ok((remaining, now));
             }
         }
     };
     api.call("POST", "outgoing/resume", "")?;
-    let (first, start) = wait_for(total - total / 10, PATIENCE)?;
-    let (last, end) = wait_for(total / 10, limit)?;
+    let (remaining_at_start, start) = wait_for(total - total / 10, TIMEOUT)?;
+    let (remaining_at_end, end) = wait_for(total / 10, limit)?;
     ensure!(
-        last < first,
-        "{first} of {total} messages were left at the start of the measurement, and as many at its end"
+        remaining_at_end < remaining_at_start,
+        "{remaining_at_start} of {total} messages were left at the start of the measurement, and as many at its end"
     );
     // A dropped message also leaves the backlog.
     let totals = &api.call("GET", "queues/hooks-0/stats", "")?["totals"];
     ensure!(totals["failed"] == 0, "deliveries failed: {totals}");
-    Ok((first - last) as f64 / (end - start).as_secs_f64())
+    Ok((remaining_at_start - remaining_at_end) as f64 / (end - start).as_secs_f64())
 }
 
 /// Returns the median microseconds from the start of a send until its webhook arrives, on an otherwise idle cluster.
@@ -178,16 +182,16 @@ pub(super) fn lone_latency(
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let sender = sender.clone();
-            thread::spawn(move || receive(stream, &sender));
+            thread::spawn(move || receive_webhooks(stream, &sender));
         }
     });
-    let message = send_body(&body(body_bytes), 1);
+    let message = send_body(&random_body(body_bytes), 1);
     let deliver = || -> anyhow::Result<f64> {
         sleep(LONE_INTERVAL);
         let start = Instant::now();
         api.call("POST", "queues/lone/messages", &message)?;
         let arrival = arrivals
-            .recv_timeout(PATIENCE)
+            .recv_timeout(TIMEOUT)
             .context("no webhook arrived")?;
         Ok((arrival - start).as_secs_f64() * 1e6)
     };
@@ -197,11 +201,11 @@ pub(super) fn lone_latency(
     while Instant::now() < deadline {
         latencies.push(deliver()?);
     }
-    Ok(median_of(latencies))
+    Ok(median(latencies))
 }
 
 /// Reports the arrival time of each request on a connection, and responds with 204.
-fn receive(stream: TcpStream, arrivals: &mpsc::Sender<Instant>) -> anyhow::Result<()> {
+fn receive_webhooks(stream: TcpStream, arrivals: &mpsc::Sender<Instant>) -> anyhow::Result<()> {
     let mut stream = BufReader::new(stream);
     let (mut line, mut length) = (String::new(), 0);
     while stream.read_line(&mut line)? > 0 {

@@ -8,14 +8,14 @@ use serde::Serialize;
 
 use super::webhooks::{self, Api, Backlog};
 use super::{ManagedArgs, sqs};
-use crate::drive::{self, Tongue};
-use crate::figures::{Figures, peak_rss_bytes_of};
+use crate::drive::{self, Protocol};
+use crate::measurement::{RunResult, peak_rss_bytes};
 use crate::plan::{Load, Mix, Plan, report_failures};
-use crate::servers::{NatsSync, Server, Site, free_ports};
+use crate::servers::{NatsSync, Server, WorkDir, free_ports};
 
 /// The distance from a node's beanstalkd port to its HTTP API, in `trellis local`.
 const API_PORT_OFFSET: u16 = 3;
-const BATCH: usize = 100;
+const BATCH_MESSAGES: usize = 100;
 const BATCH_CONNECTIONS: usize = 8;
 
 /// A system that both speaks beanstalkd's protocol and has its CPU time measured.
@@ -36,11 +36,11 @@ pub(super) enum Workload {
     /// Cycles per second over this many connections to all nodes.
     Cycles(usize),
     /// Sends per second over 64 connections to one node.
-    Sends(Tongue),
+    Sends(Protocol),
     /// Messages per second that are sent, pulled and settled in batches.
-    Batches(Tongue),
+    Batches(Protocol),
     /// Messages per second that are sent, received and deleted in batches of this size, over 64 connections to all nodes.
-    Messages(Tongue, usize),
+    Messages(Protocol, usize),
     /// The same load on one ElasticMQ.
     ElasticMq(usize),
     /// Microseconds of CPU time per operation in the busiest process, over this many connections.
@@ -66,59 +66,63 @@ impl Workload {
     pub(super) fn measure(
         self,
         args: &ManagedArgs,
-        site: &Site,
+        work_dir: &WorkDir,
         elasticmq: Option<&Server>,
     ) -> anyhow::Result<Sample> {
         let server = match self {
             Self::ElasticMq(_) => elasticmq.context("this row needs --elasticmq")?,
-            _ => &self.start(args, site)?,
+            _ => &self.start(args, work_dir)?,
         };
-        let value = self.run(args, site, server)?;
-        let peaks = server.pids().into_iter().filter_map(peak_rss_bytes_of);
+        let value = self.run(args, work_dir, server)?;
+        let peaks = server.pids().into_iter().filter_map(peak_rss_bytes);
         let peak_bytes = peaks.max().context("the server has exited")?;
         Ok(Sample { value, peak_bytes })
     }
 
-    fn start(self, args: &ManagedArgs, site: &Site) -> anyhow::Result<Server> {
+    fn start(self, args: &ManagedArgs, work_dir: &WorkDir) -> anyhow::Result<Server> {
         let (program, nodes) = (&args.comparison.trellis, args.comparison.nodes);
         match self {
-            Self::Batches(Tongue::Nats) => {
-                Server::nats(&args.nats, NatsSync::Always, &site.launch("nats")?)
+            Self::Batches(Protocol::Nats) => {
+                Server::nats(&args.nats, NatsSync::Always, &work_dir.launcher("nats")?)
             }
             Self::CpuTime(System::Beanstalkd, ..) => {
-                Server::beanstalkd(&args.beanstalkd, &[], &site.launch("beanstalkd")?)
+                Server::beanstalkd(&args.beanstalkd, &[], &work_dir.launcher("beanstalkd")?)
             }
             _ => {
                 let settings = ["push_allow=127.0.0.1/32".to_owned()];
-                let (port, launch) = (free_ports(nodes * 10)?, site.launch("trellis")?);
-                Server::trellis_at(program, nodes, port, &settings, &launch)
+                let (port, launcher) = (free_ports(nodes * 10)?, work_dir.launcher("trellis")?);
+                Server::trellis_at(program, nodes, port, &settings, &launcher)
             }
         }
     }
 
-    fn run(self, args: &ManagedArgs, site: &Site, server: &Server) -> anyhow::Result<f64> {
+    fn run(self, args: &ManagedArgs, work_dir: &WorkDir, server: &Server) -> anyhow::Result<f64> {
         let comparison = &args.comparison;
         let duration = Duration::from_secs_f64(comparison.seconds);
-        let targets = |dialect| match dialect {
-            Tongue::Http | Tongue::Sqs => server.targets.iter().map(|it| api_address(it)).collect(),
+        let targets = |protocol| match protocol {
+            Protocol::Http | Protocol::Sqs => server
+                .targets
+                .iter()
+                .map(|target| api_address(target))
+                .collect(),
             _ => Ok(server.targets.clone()),
         };
-        let drive = |targets: &[String], load: Load| -> anyhow::Result<Figures> {
-            let figures = drive::run(&Plan::new(targets, &load, &server.pids())?)?;
-            ensure!(report_failures(&figures), "operations failed");
-            Ok(figures)
+        let drive = |targets: &[String], load: Load| -> anyhow::Result<RunResult> {
+            let result = drive::run(&Plan::new(targets, &load, &server.pids())?)?;
+            ensure!(report_failures(&result), "operations failed");
+            Ok(result)
         };
         let api = || api_address(&server.targets[0]).map(|address| Api::new(&address));
         Ok(match self {
             Self::Webhooks(queues, concurrency) => {
-                let nginx = Server::nginx(&args.nginx, &site.launch("nginx")?)?;
+                let nginx = Server::nginx(&args.nginx, &work_dir.launcher("nginx")?)?;
                 let backlog = Backlog {
                     queues,
                     messages: args.backlog,
                     body_bytes: comparison.body_bytes,
                     concurrency,
                 };
-                webhooks::drain(
+                webhooks::drain_rate(
                     &api()?,
                     &server.targets[0],
                     &nginx.targets[0],
@@ -132,8 +136,8 @@ impl Workload {
                     rate: Some(100.0),
                     ..comparison.load(Mix::Delivery, 1, 1)
                 };
-                let figures = drive(&server.targets, load)?;
-                figures
+                let result = drive(&server.targets, load)?;
+                result
                     .latency
                     .get("delivery")
                     .context("no job arrived")?
@@ -142,37 +146,39 @@ impl Workload {
             Self::Cycles(connections) => {
                 drive(&server.targets, comparison.load(Mix::Cycle, connections, 1))?.per_second
             }
-            Self::Sends(dialect) => {
+            Self::Sends(protocol) => {
                 let load = Load {
-                    dialect,
+                    dialect: protocol,
                     ..comparison.load(Mix::Put, 64, 1)
                 };
-                drive(&targets(dialect)?[..1], load)?.per_second
+                drive(&targets(protocol)?[..1], load)?.per_second
             }
-            Self::Batches(dialect) => {
+            Self::Batches(protocol) => {
                 let load = Load {
-                    dialect,
-                    batch: BATCH,
+                    dialect: protocol,
+                    batch: BATCH_MESSAGES,
                     ..comparison.load(Mix::Cycle, BATCH_CONNECTIONS, 1)
                 };
-                drive(&targets(dialect)?, load)?.per_second
+                drive(&targets(protocol)?, load)?.per_second
             }
-            Self::Messages(dialect, batch) => {
-                sqs::cycles(&targets(dialect)?, &sqs::load(args, dialect, batch))?
+            Self::Messages(protocol, batch) => {
+                sqs::measure_cycles(&targets(protocol)?, &sqs::load(args, protocol, batch))?
             }
             Self::ElasticMq(batch) => {
-                sqs::cycles(&server.targets, &sqs::load(args, Tongue::Sqs, batch))?
+                sqs::measure_cycles(&server.targets, &sqs::load(args, Protocol::Sqs, batch))?
             }
             Self::CpuTime(_, mix, connections) => {
-                let figures = drive(&server.targets, comparison.load(mix, connections, 1))?;
-                let cores = figures.busiest_cpu_cores.context("the server has exited")?;
-                cores / figures.per_second * 1e6
+                let result = drive(&server.targets, comparison.load(mix, connections, 1))?;
+                let cores = result.busiest_cpu_cores.context("the server has exited")?;
+                cores / result.per_second * 1e6
             }
         })
     }
 }
 
-fn api_address(tubes: &str) -> anyhow::Result<String> {
-    let (host, port) = tubes.rsplit_once(':').context("an address has no port")?;
+fn api_address(beanstalk_address: &str) -> anyhow::Result<String> {
+    let (host, port) = beanstalk_address
+        .rsplit_once(':')
+        .context("an address has no port")?;
     Ok(format!("{host}:{}", port.parse::<u16>()? + API_PORT_OFFSET))
 }

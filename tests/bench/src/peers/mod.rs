@@ -4,12 +4,12 @@
 //! are loaded in turn, peer, Trellis, peer, Trellis, so that what else the machine does strikes both alike; who is not
 //! loaded stays idle, and how much CPU it takes meanwhile is told.
 
-mod bars;
-mod measured;
+mod load_spec;
 mod peer;
-mod standing;
+mod peer_server;
+mod result;
 mod syncs;
-mod task;
+mod targets;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,20 +17,20 @@ use std::time::Instant;
 
 use clap::{Args, ValueEnum};
 
-use self::measured::{HEAD, Measured, row};
+use self::load_spec::LoadSpec;
 use self::peer::Peer;
-use self::standing::Standing;
-use self::task::Task;
-use crate::comparison::Comparison;
-use crate::figures::{Figures, cpu_seconds_of};
+use self::peer_server::PeerServer;
+use self::result::{HEADER, PeerResult, table_row};
+use crate::comparison::ComparisonArgs;
+use crate::measurement::{RunResult, cpu_seconds};
 use crate::plan::{Load, Plan, report_failures};
-use crate::servers::{Launch, Server, Site, version_of};
+use crate::servers::{Launcher, Server, WorkDir, program_version};
 use crate::{disk, drive, machine, table};
 
 /// Loads beside every peer: those for which a bar is set, and for each peer what stands beside them.
-const LOADS: &str = "put:256 cycle:256 put:1:1000";
+const DEFAULT_LOADS: &str = "put:256 cycle:256 put:1:1000";
 /// Beside the first peer only: bars of Trellis alone.
-const LOADS_ONCE: &str = "put:1 delivery:1";
+const FIRST_PEER_LOADS: &str = "put:1 delivery:1";
 /// Connections of `--full`, each with puts and with cycles.
 const CONNECTIONS_FULL: &str = "1 16 64 256 1024";
 /// Beside those, with `--full`.
@@ -38,13 +38,13 @@ const LOADS_FULL: &str = "put:1:1000 put:16:64 delivery:1 delivery:16";
 /// Bytes of the bodies with which `--full` does it all once more.
 const BODY_BYTES_FULL: usize = 8192;
 /// Above this share of a core the client's thread may be what limits a figure.
-const CLIENT_BUSY: f64 = 0.9;
+const CLIENT_BUSY_CORES: f64 = 0.9;
 
 /// `trellis-bench peers`
 #[derive(Debug, Args)]
 pub(crate) struct PeersArgs {
     #[command(flatten)]
-    comparison: Comparison,
+    comparison: ComparisonArgs,
     /// Peers, with spaces or commas between them; all of them if it is empty.
     #[arg(long, default_value = "")]
     peers: String,
@@ -68,75 +68,75 @@ pub(crate) struct PeersArgs {
 
 impl PeersArgs {
     fn peers(&self) -> anyhow::Result<Vec<Peer>> {
-        let words: Vec<&str> = words(&self.peers).collect();
-        if words.is_empty() {
+        let requested: Vec<&str> = split_list(&self.peers).collect();
+        if requested.is_empty() {
             return Ok(Peer::value_variants().to_vec());
         }
-        words
+        requested
             .into_iter()
-            .map(|word| {
-                let known = Peer::value_variants().iter();
-                let names: Vec<String> = known
+            .map(|name| {
+                let variants = Peer::value_variants().iter();
+                let names: Vec<String> = variants
                     .filter_map(|peer| Some(peer.to_possible_value()?.get_name().to_owned()))
                     .collect();
-                Peer::from_str(word, true).map_err(|_| {
-                    anyhow::anyhow!("--peers names '{word}'; known are {}", names.join(", "))
+                Peer::from_str(name, true).map_err(|_| {
+                    anyhow::anyhow!("--peers names '{name}'; known are {}", names.join(", "))
                 })
             })
             .collect()
     }
 
     /// Loads of each peer, and those beside the first one only.
-    fn tasks(&self) -> anyhow::Result<(Vec<Task>, Vec<Task>)> {
-        let by_connections = |list: &str, depth: usize| -> anyhow::Result<Vec<Task>> {
-            let each = ["put", "cycle"].iter().flat_map(|mix| {
-                words(list).map(move |count| format!("{mix}:{count}:{depth}").parse())
+    fn load_specs(&self) -> anyhow::Result<(Vec<LoadSpec>, Vec<LoadSpec>)> {
+        let by_connections = |list: &str, depth: usize| -> anyhow::Result<Vec<LoadSpec>> {
+            let specs_by_mix = ["put", "cycle"].iter().flat_map(|mix| {
+                split_list(list).map(move |count| format!("{mix}:{count}:{depth}").parse())
             });
-            each.collect()
+            specs_by_mix.collect()
         };
         if !self.connections.is_empty() {
             return Ok((by_connections(&self.connections, self.depth)?, Vec::new()));
         }
         if !self.loads.is_empty() {
-            return Ok((parse(&self.loads)?, Vec::new()));
+            return Ok((parse_specs(&self.loads)?, Vec::new()));
         }
         if self.full {
-            let mut tasks = by_connections(CONNECTIONS_FULL, 1)?;
-            tasks.extend(parse(LOADS_FULL)?);
-            let larger = tasks.clone().into_iter().map(|task| Task {
+            let mut specs = by_connections(CONNECTIONS_FULL, 1)?;
+            specs.extend(parse_specs(LOADS_FULL)?);
+            let larger = specs.clone().into_iter().map(|spec| LoadSpec {
                 body_bytes: Some(BODY_BYTES_FULL),
-                ..task
+                ..spec
             });
-            tasks.extend(larger);
-            return Ok((tasks, Vec::new()));
+            specs.extend(larger);
+            return Ok((specs, Vec::new()));
         }
-        Ok((parse(LOADS)?, parse(LOADS_ONCE)?))
+        Ok((parse_specs(DEFAULT_LOADS)?, parse_specs(FIRST_PEER_LOADS)?))
     }
 }
 
-fn words(list: &str) -> impl Iterator<Item = &str> {
-    list.split([' ', ',']).filter(|word| !word.is_empty())
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    list.split([' ', ',']).filter(|item| !item.is_empty())
 }
 
-fn parse(list: &str) -> anyhow::Result<Vec<Task>> {
-    words(list).map(str::parse).collect()
+fn parse_specs(list: &str) -> anyhow::Result<Vec<LoadSpec>> {
+    split_list(list).map(str::parse).collect()
 }
 
 /// Measures every peer under every load and prints the table and the bars. What fails is no result, and the rest goes on.
 /// False if anything that is installed has no result.
 pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
-    let begun = Instant::now();
+    let start = Instant::now();
     let comparison = &args.comparison;
-    let (tasks, tasks_once) = args.tasks()?;
+    let (specs, first_peer_specs) = args.load_specs()?;
     let peers = args.peers()?;
-    let hindrance = if args.no_syncs {
+    let no_syncs_reason = if args.no_syncs {
         Some("not asked for".to_owned())
     } else {
-        syncs::hindrance()
+        syncs::unavailable_reason()
     };
-    let site = Site::new(&comparison.data_dir)?;
+    let work_dir = WorkDir::new(&comparison.data_dir)?;
 
-    println!("{}", machine::described(&comparison.data_dir));
+    println!("{}", machine::describe(&comparison.data_dir));
     println!(
         "{}-byte bodies; {} rounds of {} s after {} s of warm-up, in turn; the client has {} thread(s)",
         comparison.body_bytes,
@@ -145,25 +145,25 @@ pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
         comparison.warm_up,
         comparison.threads
     );
-    if let Some(why) = &hindrance {
-        println!("fsyncs are not counted: {why}");
+    if let Some(reason) = &no_syncs_reason {
+        println!("fsyncs are not counted: {reason}");
     }
     println!(
         "- Trellis: {} nodes, defaults: a majority has synced; {}",
         comparison.nodes,
-        version_of(&comparison.trellis, "--version")
+        program_version(&comparison.trellis, "--version")
             .unwrap_or_else(|| "of unknown version".to_owned())
     );
 
     let mut bench = Bench {
         comparison,
-        site: &site,
-        count_syncs: hindrance.is_none(),
-        syncs_of_trellis: BTreeMap::new(),
-        all: Vec::new(),
+        work_dir: &work_dir,
+        count_syncs: no_syncs_reason.is_none(),
+        trellis_syncs_cache: BTreeMap::new(),
+        results: Vec::new(),
         missing: Vec::new(),
     };
-    let mut first = true;
+    let mut is_first = true;
     for peer in peers {
         if peer.program().is_none() {
             println!("- {}: left out, it is not installed here", peer.title());
@@ -175,227 +175,241 @@ pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
             peer.version(),
             peer.settings()
         );
-        let once = if first { tasks_once.as_slice() } else { &[] };
-        first = false;
-        let all = tasks.iter().chain(once).copied();
-        let suited: Vec<Task> = all.filter(|task| task.suits(peer)).collect();
-        bench.measure(peer, &suited);
+        let extra = if is_first {
+            first_peer_specs.as_slice()
+        } else {
+            &[]
+        };
+        is_first = false;
+        let all = specs.iter().chain(extra).copied();
+        let supported: Vec<LoadSpec> = all.filter(|spec| spec.is_supported_by(peer)).collect();
+        bench.measure(peer, &supported);
     }
 
-    let (all, missing) = (bench.all, bench.missing);
-    print_table(&tasks, &tasks_once, &all);
+    let (all, missing) = (bench.results, bench.missing);
+    print_table(&specs, &first_peer_specs, &all);
     // The bars are set for one size.
     if comparison.body_bytes == 256 {
-        for line in bars::verdicts(&all) {
+        for line in targets::verdicts(&all) {
             println!("{line}");
         }
     }
-    for line in busy_clients(&all).iter().chain(&missing) {
+    for line in busy_client_warnings(&all).iter().chain(&missing) {
         println!("{line}");
     }
     println!(
         "{} loads measured, {} of them without a failed operation; {} not measured; {:.0} min",
         all.len(),
-        all.iter().filter(|it| it.sound()).count(),
+        all.iter().filter(|result| result.succeeded()).count(),
         missing.len(),
-        begun.elapsed().as_secs_f64() / 60.0
+        start.elapsed().as_secs_f64() / 60.0
     );
-    comparison.write(&all)?;
-    Ok(missing.is_empty() && all.iter().all(Measured::sound))
+    comparison.write_json(&all)?;
+    Ok(missing.is_empty() && all.iter().all(PeerResult::succeeded))
 }
 
 /// A line at once, so that who waits sees it going.
-fn say(measured: &Measured) {
-    let ratio = measured
+fn print_progress(result: &PeerResult) {
+    let ratio = result
         .ratio()
-        .map_or_else(|| "no ratio".to_owned(), |it| format!("{it:.2}"));
+        .map_or_else(|| "no ratio".to_owned(), |value| format!("{value:.2}"));
     println!(
         "  {}: Trellis is {ratio} × {}; idle beside the other they took {:.2} and {:.2} cores",
-        measured.task,
-        measured.peer.title(),
-        measured.idle_trellis_cores,
-        measured.idle_peer_cores
+        result.task,
+        result.peer.title(),
+        result.idle_trellis_cores,
+        result.idle_peer_cores
     );
 }
 
-fn print_table(tasks: &[Task], tasks_once: &[Task], all: &[Measured]) {
-    let rows = tasks.iter().chain(tasks_once).flat_map(|task| {
-        let of_task = all.iter().filter(move |it| it.task == *task);
-        of_task.flat_map(|it| {
+fn print_table(specs: &[LoadSpec], first_peer_specs: &[LoadSpec], results: &[PeerResult]) {
+    let rows = specs.iter().chain(first_peer_specs).flat_map(|spec| {
+        let matching = results.iter().filter(move |result| result.task == *spec);
+        matching.flat_map(|result| {
             let ratio =
-                it.ratio()
-                    .map_or_else(String::new, |ratio| match bars::rate(it.task, it.peer) {
-                        Some(bar) => format!("{ratio:.2} × (bar {bar:.1})"),
+                result.ratio().map_or_else(String::new, |ratio| {
+                    match targets::rate_target(result.task, result.peer) {
+                        Some(target) => format!("{ratio:.2} × (bar {target:.1})"),
                         None => format!("{ratio:.2} ×"),
-                    });
+                    }
+                });
             [
-                row(
-                    it,
-                    it.peer.title(),
-                    &it.of_peer,
-                    it.syncs_of_peer,
+                table_row(
+                    result,
+                    result.peer.title(),
+                    &result.of_peer,
+                    result.syncs_of_peer,
                     String::new(),
                 ),
-                row(it, "trellis", &it.of_trellis, it.syncs_of_trellis, ratio),
+                table_row(
+                    result,
+                    "trellis",
+                    &result.of_trellis,
+                    result.syncs_of_trellis,
+                    ratio,
+                ),
             ]
         })
     });
-    println!("\n{}", table::grid(HEAD, rows));
+    println!("\n{}", table::format_table(HEADER, rows));
 }
 
 /// Where the client may be what was measured.
-fn busy_clients(all: &[Measured]) -> Vec<String> {
-    let sides = all.iter().flat_map(|it| {
-        let of_peer = (it.peer.title(), &it.of_peer);
-        [of_peer, ("trellis", &it.of_trellis)].map(|(name, figures)| (it, name, figures))
+fn busy_client_warnings(results: &[PeerResult]) -> Vec<String> {
+    let sides = results.iter().flat_map(|result| {
+        let peer_side = (result.peer.title(), &result.of_peer);
+        [peer_side, ("trellis", &result.of_trellis)].map(|(name, rounds)| (result, name, rounds))
     });
     sides
-        .map(|(it, name, figures)| (it, name, measured::client_share(figures)))
-        .filter(|(.., share)| *share >= CLIENT_BUSY)
-        .map(|(it, name, share)| {
+        .map(|(result, name, rounds)| (result, name, result::client_cpu_cores(rounds)))
+        .filter(|(.., share)| *share >= CLIENT_BUSY_CORES)
+        .map(|(result, name, share)| {
             format!(
                 "client thread busy for {:.0} % of {}, {name} beside {}: it could be faster than this client",
                 100.0 * share,
-                it.task,
-                it.peer.title()
+                result.task,
+                result.peer.title()
             )
         })
         .collect()
 }
 
 struct Bench<'a> {
-    comparison: &'a Comparison,
-    site: &'a Site,
+    comparison: &'a ComparisonArgs,
+    work_dir: &'a WorkDir,
     count_syncs: bool,
     /// By load.
-    syncs_of_trellis: BTreeMap<String, f64>,
-    all: Vec<Measured>,
+    trellis_syncs_cache: BTreeMap<String, f64>,
+    results: Vec<PeerResult>,
     /// What has no result, and why.
     missing: Vec<String>,
 }
 
 impl Bench<'_> {
     /// Measures a peer under some loads, each beside a new Trellis.
-    fn measure(&mut self, peer: Peer, tasks: &[Task]) {
-        let first = self.all.len();
-        let mut standing = Standing::new(peer, self.site, false);
-        for task in tasks {
-            let sound = match self.timed(&mut standing, *task) {
-                Ok(measured) => {
-                    say(&measured);
-                    let sound = measured.sound();
-                    self.all.push(measured);
-                    sound
+    fn measure(&mut self, peer: Peer, specs: &[LoadSpec]) {
+        let first_result = self.results.len();
+        let mut peer_server = PeerServer::new(peer, self.work_dir, false);
+        for spec in specs {
+            let succeeded = match self.measure_load(&mut peer_server, *spec) {
+                Ok(result) => {
+                    print_progress(&result);
+                    let succeeded = result.succeeded();
+                    self.results.push(result);
+                    succeeded
                 }
                 Err(error) => {
-                    self.lacks(format!("{task} of {}: {error:#}", peer.title()));
+                    self.report_missing(format!("{spec} of {}: {error:#}", peer.title()));
                     false
                 }
             };
-            standing.rest(sound);
+            peer_server.on_load_finished(succeeded);
         }
-        drop(standing);
+        drop(peer_server);
         if !self.count_syncs {
             return;
         }
 
-        let mut standing = Standing::new(peer, self.site, true);
-        for index in first..self.all.len() {
-            let task = self.all[index].task;
-            let load = task.load(Some(peer), self.comparison);
-            let of_peer = standing
-                .get()
-                .and_then(|(server, launch)| syncs(server, load, launch));
-            standing.rest(of_peer.is_ok());
-            let of_trellis = self.syncs_of_trellis(task);
-            for (name, counted) in [(peer.title(), &of_peer), ("trellis", &of_trellis)] {
-                if let Err(error) = counted {
-                    self.lacks(format!("fsyncs of {name}, {task}: {error:#}"));
+        let mut peer_server = PeerServer::new(peer, self.work_dir, true);
+        for index in first_result..self.results.len() {
+            let spec = self.results[index].task;
+            let load = spec.load(Some(peer), self.comparison);
+            let peer_syncs = peer_server
+                .get_or_start()
+                .and_then(|(server, launcher)| measure_syncs(server, load, launcher));
+            peer_server.on_load_finished(peer_syncs.is_ok());
+            let trellis_syncs = self.trellis_syncs(spec);
+            for (name, syncs_result) in [(peer.title(), &peer_syncs), ("trellis", &trellis_syncs)] {
+                if let Err(error) = syncs_result {
+                    self.report_missing(format!("fsyncs of {name}, {spec}: {error:#}"));
                 }
             }
-            let measured = &mut self.all[index];
-            measured.syncs_of_peer = of_peer.ok();
-            measured.syncs_of_trellis = of_trellis.ok();
+            let result = &mut self.results[index];
+            result.syncs_of_peer = peer_syncs.ok();
+            result.syncs_of_trellis = trellis_syncs.ok();
         }
     }
 
-    fn lacks(&mut self, what: String) {
-        println!("  NOT MEASURED: {what}");
-        self.missing.push(format!("not measured: {what}"));
+    fn report_missing(&mut self, description: String) {
+        println!("  NOT MEASURED: {description}");
+        self.missing.push(format!("not measured: {description}"));
     }
 
-    fn trellis(&self, launch: &Launch) -> anyhow::Result<Server> {
-        Server::trellis(&self.comparison.trellis, self.comparison.nodes, launch)
+    fn start_trellis(&self, launcher: &Launcher) -> anyhow::Result<Server> {
+        Server::trellis(&self.comparison.trellis, self.comparison.nodes, launcher)
     }
 
     /// A peer and Trellis in turn under one load.
-    fn timed(&self, standing: &mut Standing<'_>, task: Task) -> anyhow::Result<Measured> {
-        let peer = standing.peer();
-        let trellis = self.trellis(&self.site.launch("trellis")?)?;
-        let (other, _) = standing.get()?;
+    fn measure_load(
+        &self,
+        peer_server: &mut PeerServer<'_>,
+        spec: LoadSpec,
+    ) -> anyhow::Result<PeerResult> {
+        let peer = peer_server.peer();
+        let trellis = self.start_trellis(&self.work_dir.launcher("trellis")?)?;
+        let (peer_process, _) = peer_server.get_or_start()?;
         let disk = disk::probe(&self.comparison.data_dir)?;
         let plan = |server: &Server, peer: Option<Peer>| {
-            let load = task.load(peer, self.comparison);
+            let load = spec.load(peer, self.comparison);
             Plan::new(&server.targets, &load, &server.pids())
         };
-        let (plan_of_peer, plan_of_trellis) = (plan(other, Some(peer))?, plan(&trellis, None)?);
-        let mut measured = Measured::new(task, peer, disk, self.comparison.nodes);
+        let (peer_plan, trellis_plan) = (plan(peer_process, Some(peer))?, plan(&trellis, None)?);
+        let mut result = PeerResult::new(spec, peer, disk, self.comparison.nodes);
         let (mut idle_peer, mut idle_trellis) = (Vec::new(), Vec::new());
         for _ in 0..self.comparison.rounds.max(1) {
-            let of_peer = beside(&plan_of_peer, &trellis, &mut idle_trellis)?;
-            measured.of_peer.push(of_peer);
-            let of_trellis = beside(&plan_of_trellis, other, &mut idle_peer)?;
-            measured.of_trellis.push(of_trellis);
-            if !measured.sound() {
+            let peer_round = run_with_idle_server(&peer_plan, &trellis, &mut idle_trellis)?;
+            result.of_peer.push(peer_round);
+            let trellis_round = run_with_idle_server(&trellis_plan, peer_process, &mut idle_peer)?;
+            result.of_trellis.push(trellis_round);
+            if !result.succeeded() {
                 break;
             }
         }
         let mean = |cores: &[f64]| cores.iter().sum::<f64>() / cores.len() as f64;
-        measured.idle_peer_cores = mean(&idle_peer);
-        measured.idle_trellis_cores = mean(&idle_trellis);
-        Ok(measured)
+        result.idle_peer_cores = mean(&idle_peer);
+        result.idle_trellis_cores = mean(&idle_trellis);
+        Ok(result)
     }
 
     /// Once per load is enough: whoever is beside it does nothing then.
-    fn syncs_of_trellis(&mut self, task: Task) -> anyhow::Result<f64> {
-        let name = task.to_string();
-        if let Some(known) = self.syncs_of_trellis.get(&name) {
-            return Ok(*known);
+    fn trellis_syncs(&mut self, spec: LoadSpec) -> anyhow::Result<f64> {
+        let name = spec.to_string();
+        if let Some(cached) = self.trellis_syncs_cache.get(&name) {
+            return Ok(*cached);
         }
-        let launch = self.site.launch("trellis-traced")?.traced();
-        let trellis = self.trellis(&launch)?;
-        let found = syncs(&trellis, task.load(None, self.comparison), &launch)?;
-        self.syncs_of_trellis.insert(name, found);
-        Ok(found)
+        let launcher = self.work_dir.launcher("trellis-traced")?.traced();
+        let trellis = self.start_trellis(&launcher)?;
+        let syncs = measure_syncs(&trellis, spec.load(None, self.comparison), &launcher)?;
+        self.trellis_syncs_cache.insert(name, syncs);
+        Ok(syncs)
     }
 }
 
 /// Calls that make data durable, per 1,000 operations, of all processes of a server that is traced.
-fn syncs(server: &Server, load: Load, launch: &Launch) -> anyhow::Result<f64> {
+fn measure_syncs(server: &Server, load: Load, launcher: &Launcher) -> anyhow::Result<f64> {
     let plan = Plan::new(&server.targets, &load, &[])?;
-    let figures = drive::run(&plan)?;
+    let result = drive::run(&plan)?;
     // The driver ends when all is answered; the measured time is what lies at its end.
-    let until = syncs::moment();
+    let end = syncs::unix_time();
     anyhow::ensure!(
-        report_failures(&figures),
+        report_failures(&result),
         "an operation failed while fsyncs were counted"
     );
-    let trace = launch.trace.as_deref().unwrap_or(Path::new(""));
-    let calls = syncs::count(trace, until - load.seconds, until)?;
-    Ok(calls as f64 / figures.operations.max(1) as f64 * 1000.0)
+    let trace = launcher.trace.as_deref().unwrap_or(Path::new(""));
+    let calls = syncs::count(trace, end - load.seconds, end)?;
+    Ok(calls as f64 / result.operations.max(1) as f64 * 1000.0)
 }
 
 /// Measures one while `idle` does nothing, and notes what that took.
-fn beside(plan: &Plan, idle: &Server, cores: &mut Vec<f64>) -> anyhow::Result<Figures> {
-    let used = || {
-        idle.pids()
-            .into_iter()
-            .filter_map(cpu_seconds_of)
-            .sum::<f64>()
-    };
-    let (before, begun) = (used(), Instant::now());
-    let figures = drive::run(plan)?;
-    cores.push((used() - before) / begun.elapsed().as_secs_f64());
-    report_failures(&figures);
-    Ok(figures)
+fn run_with_idle_server(
+    plan: &Plan,
+    idle: &Server,
+    idle_cores: &mut Vec<f64>,
+) -> anyhow::Result<RunResult> {
+    let idle_cpu_seconds = || idle.pids().into_iter().filter_map(cpu_seconds).sum::<f64>();
+    let (before, start) = (idle_cpu_seconds(), Instant::now());
+    let result = drive::run(plan)?;
+    idle_cores.push((idle_cpu_seconds() - before) / start.elapsed().as_secs_f64());
+    report_failures(&result);
+    Ok(result)
 }

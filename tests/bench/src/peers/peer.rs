@@ -2,8 +2,8 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
-use crate::drive::Tongue;
-use crate::servers::{Launch, NatsSync, Server, version_of};
+use crate::drive::Protocol;
+use crate::servers::{Launcher, NatsSync, Server, program_version};
 
 /// A queue (or, for a lower bound, a store) that Trellis is measured against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, serde::Serialize)]
@@ -74,13 +74,13 @@ impl Peer {
     }
 
     /// What its clients speak.
-    pub(crate) fn tongue(self) -> Tongue {
+    pub(crate) fn protocol(self) -> Protocol {
         match self {
-            Self::Beanstalkd | Self::BeanstalkdLog | Self::BeanstalkdF0 => Tongue::Beanstalk,
-            Self::Redis => Tongue::Redis,
-            Self::Rabbitmq => Tongue::Amqp,
-            Self::NatsAlways | Self::Nats => Tongue::Nats,
-            Self::Etcd => Tongue::Etcd,
+            Self::Beanstalkd | Self::BeanstalkdLog | Self::BeanstalkdF0 => Protocol::Beanstalk,
+            Self::Redis => Protocol::Redis,
+            Self::Rabbitmq => Protocol::Amqp,
+            Self::NatsAlways | Self::Nats => Protocol::Nats,
+            Self::Etcd => Protocol::Etcd,
         }
     }
 
@@ -111,7 +111,7 @@ impl Peer {
         }
         let path = std::env::var_os("PATH")?;
         std::env::split_paths(&path)
-            .map(|folder| folder.join(name))
+            .map(|dir| dir.join(name))
             .find(|program| program.is_file())
     }
 
@@ -120,43 +120,43 @@ impl Peer {
         let Some(program) = self.program() else {
             return "not installed".to_owned();
         };
-        let said = match self {
+        let version = match self {
             Self::Beanstalkd | Self::BeanstalkdLog | Self::BeanstalkdF0 => {
-                version_of(&program, "-v")
+                program_version(&program, "-v")
             }
             Self::Rabbitmq => {
                 // Asking it starts a whole Erlang; its folder has the version in its name.
                 let release = program.ancestors().nth(2);
                 release
-                    .and_then(|it| it.file_name())
-                    .map(|it| format!("{}, Erlang {}", it.to_string_lossy(), erlang()))
+                    .and_then(|path| path.file_name())
+                    .map(|path| format!("{}, Erlang {}", path.to_string_lossy(), erlang_release()))
             }
-            _ => version_of(&program, "--version")
-                .map(|said| said.split(" sha=").next().unwrap_or_default().to_owned()),
+            _ => program_version(&program, "--version")
+                .map(|version| version.split(" sha=").next().unwrap_or_default().to_owned()),
         };
-        said.unwrap_or_else(|| "of unknown version".to_owned())
+        version.unwrap_or_else(|| "of unknown version".to_owned())
     }
 
     /// Starts it.
-    pub(crate) fn start(self, launch: &Launch) -> anyhow::Result<Server> {
+    pub(crate) fn start(self, launcher: &Launcher) -> anyhow::Result<Server> {
         let program = self
             .program()
             .ok_or_else(|| anyhow::anyhow!("{} is not installed", self.program_name()))?;
         match self {
-            Self::Beanstalkd => Server::beanstalkd(&program, &[], launch),
-            Self::BeanstalkdLog => Server::beanstalkd(&program, &["-b"], launch),
-            Self::BeanstalkdF0 => Server::beanstalkd(&program, &["-b", "-f0"], launch),
-            Self::Redis => Server::redis(&program, launch),
-            Self::Rabbitmq => Server::rabbitmq(&program, launch),
-            Self::NatsAlways => Server::nats(&program, NatsSync::Always, launch),
-            Self::Nats => Server::nats(&program, NatsSync::Default, launch),
-            Self::Etcd => Server::etcd(&program, launch),
+            Self::Beanstalkd => Server::beanstalkd(&program, &[], launcher),
+            Self::BeanstalkdLog => Server::beanstalkd(&program, &["-b"], launcher),
+            Self::BeanstalkdF0 => Server::beanstalkd(&program, &["-b", "-f0"], launcher),
+            Self::Redis => Server::redis(&program, launcher),
+            Self::Rabbitmq => Server::rabbitmq(&program, launcher),
+            Self::NatsAlways => Server::nats(&program, NatsSync::Always, launcher),
+            Self::Nats => Server::nats(&program, NatsSync::Default, launcher),
+            Self::Etcd => Server::etcd(&program, launcher),
         }
     }
 }
 
 /// The release of Erlang that is installed: a folder named by a number.
-fn erlang() -> String {
+fn erlang_release() -> String {
     let releases = std::fs::read_dir(ERLANG_RELEASES).into_iter().flatten();
     releases
         .flatten()

@@ -13,9 +13,9 @@ use trellis_wire::beanstalk::{Reply, Request};
 use super::progress::Progress;
 
 /// How long an answer may take: a kick of ten million is one.
-const PATIENCE: Duration = Duration::from_secs(120);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Requests that are written before the answers of the portion before them are read.
-const PORTION: usize = 256;
+const CHUNK_REQUESTS: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Client {
@@ -28,7 +28,7 @@ impl Client {
         let stream =
             TcpStream::connect(target).with_context(|| format!("can't connect to {target}"))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         Ok(Self {
             stream,
             decoder: ReplyDecoder::new(),
@@ -57,38 +57,38 @@ impl Client {
         }
     }
 
-    pub(super) fn ask(&mut self, request: Request) -> anyhow::Result<Reply> {
+    pub(super) fn round_trip(&mut self, request: Request) -> anyhow::Result<Reply> {
         self.send(&[request])?;
         self.receive()
     }
 
     /// Asks for all of it, a portion on its way while the answers of the one before are read.
-    pub(super) fn ask_all(
+    pub(super) fn pipeline(
         &mut self,
         requests: impl IntoIterator<Item = Request>,
-        take: impl FnMut(Reply) -> anyhow::Result<()>,
+        on_reply: impl FnMut(Reply) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        self.ask_all_and(requests, take, |_| {})
+        self.pipeline_with_progress(requests, on_reply, |_| {})
     }
 
     /// The same; `told` hears how many were answered after each portion.
-    fn ask_all_and(
+    fn pipeline_with_progress(
         &mut self,
         requests: impl IntoIterator<Item = Request>,
-        mut take: impl FnMut(Reply) -> anyhow::Result<()>,
-        told: impl Fn(u64),
+        mut on_reply: impl FnMut(Reply) -> anyhow::Result<()>,
+        on_progress: impl Fn(u64),
     ) -> anyhow::Result<()> {
         let mut requests = requests.into_iter();
-        let mut under_way = 0;
+        let mut in_flight = 0;
         loop {
-            let portion: Vec<Request> = requests.by_ref().take(PORTION).collect();
-            self.send(&portion)?;
-            for _ in 0..under_way {
-                take(self.receive()?)?;
+            let chunk: Vec<Request> = requests.by_ref().take(CHUNK_REQUESTS).collect();
+            self.send(&chunk)?;
+            for _ in 0..in_flight {
+                on_reply(self.receive()?)?;
             }
-            told(under_way as u64);
-            under_way = portion.len();
-            if portion.is_empty() {
+            on_progress(in_flight as u64);
+            in_flight = chunk.len();
+            if chunk.is_empty() {
                 return Ok(());
             }
         }
@@ -97,7 +97,7 @@ impl Client {
     /// A figure of `stats`, or with a tube of `stats-tube`; 0 if there is no such tube.
     pub(super) fn stat(&mut self, tube: Option<&TubeName>, key: &str) -> anyhow::Result<u64> {
         let request = tube.map_or(Request::Stats, |tube| Request::StatsTube(tube.clone()));
-        match self.ask(request)? {
+        match self.round_trip(request)? {
             Reply::Ok(yaml) => {
                 let text = String::from_utf8_lossy(&yaml).into_owned();
                 let line = text
@@ -130,21 +130,21 @@ pub(super) fn put_many(
     body: &Bytes,
     delay: impl Fn() -> u32 + Sync,
 ) -> anyhow::Result<Vec<Vec<JobId>>> {
-    let progress = Progress::towards(count, "jobs put");
-    each(targets, |index, client| {
-        let using = client.ask(Request::Use(tube.clone()))?;
+    let progress = Progress::new(count, "jobs put");
+    for_each_target(targets, |index, client| {
+        let using = client.round_trip(Request::Use(tube.clone()))?;
         ensure!(matches!(using, Reply::Using(_)), "use: {using:?}");
         let share = share(count, targets.len(), index);
         let mut ids = Vec::with_capacity(usize::try_from(share)?);
         let puts = (0..share).map(|_| put(delay(), body));
-        let take = |reply| match reply {
+        let on_reply = |reply| match reply {
             Reply::Inserted(id) => {
                 ids.push(id);
                 Ok(())
             }
             other => bail!("a put is answered with {other:?}"),
         };
-        client.ask_all_and(puts, take, |count| progress.add(count))?;
+        client.pipeline_with_progress(puts, on_reply, |count| progress.add(count))?;
         Ok(ids)
     })
 }
@@ -152,45 +152,45 @@ pub(super) fn put_many(
 /// Deletes what [`put_many`] put.
 pub(super) fn delete_many(targets: &[String], jobs: &[Vec<JobId>]) -> anyhow::Result<()> {
     let count = jobs.iter().map(Vec::len).sum::<usize>() as u64;
-    let progress = Progress::towards(count, "jobs deleted");
-    each(targets, |index, client| {
-        let own = jobs.get(index).map(Vec::as_slice).unwrap_or_default();
-        let deletes = own.iter().map(|job| Request::Delete(*job));
-        let take = |reply| {
+    let progress = Progress::new(count, "jobs deleted");
+    for_each_target(targets, |index, client| {
+        let own_jobs = jobs.get(index).map(Vec::as_slice).unwrap_or_default();
+        let deletes = own_jobs.iter().map(|job| Request::Delete(*job));
+        let on_reply = |reply| {
             ensure!(
                 reply == Reply::Deleted,
                 "a delete is answered with {reply:?}"
             );
             Ok(())
         };
-        client.ask_all_and(deletes, take, |count| progress.add(count))
+        client.pipeline_with_progress(deletes, on_reply, |count| progress.add(count))
     })?;
     Ok(())
 }
 
 /// Does something with a client of each target, all at once.
-pub(super) fn each<T: Send>(
+pub(super) fn for_each_target<T: Send>(
     targets: &[String],
-    act: impl Fn(usize, &mut Client) -> anyhow::Result<T> + Sync,
+    work: impl Fn(usize, &mut Client) -> anyhow::Result<T> + Sync,
 ) -> anyhow::Result<Vec<T>> {
     std::thread::scope(|scope| {
-        let act = &act;
+        let work = &work;
         let threads: Vec<_> = targets
             .iter()
             .enumerate()
-            .map(|(index, target)| scope.spawn(move || act(index, &mut Client::open(target)?)))
+            .map(|(index, target)| scope.spawn(move || work(index, &mut Client::open(target)?)))
             .collect();
         threads
             .into_iter()
             .map(|thread| match thread.join() {
-                Ok(done) => done,
+                Ok(result) => result,
                 Err(_) => bail!("a client's thread died"),
             })
             .collect()
     })
 }
 
-fn share(count: u64, among: usize, index: usize) -> u64 {
-    let (among, index) = (among as u64, index as u64);
-    count / among + u64::from(index < count % among)
+fn share(count: u64, parts: usize, index: usize) -> u64 {
+    let (parts, index) = (parts as u64, index as u64);
+    count / parts + u64::from(index < count % parts)
 }

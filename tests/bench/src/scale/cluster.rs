@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-use crate::figures::{Figures, cpu_seconds_of, rss_bytes_of};
+use crate::measurement::{RunResult, cpu_seconds, rss_bytes};
 use crate::plan::{Load, Mix, Plan};
-use crate::servers::{Launch, Server};
+use crate::servers::{Launcher, Server};
 use crate::{drive, servers};
 
 /// A node's admin port lies so far above that of its clients.
-const ADMIN_ABOVE: u16 = 2;
+const ADMIN_PORT_OFFSET: u16 = 2;
 
 pub(super) struct Cluster {
     program: PathBuf,
     nodes: u16,
-    launch: Launch,
+    launcher: Launcher,
     settings: Vec<String>,
-    base: u16,
+    base_port: u16,
     server: Option<Server>,
 }
 
@@ -29,33 +29,36 @@ impl Cluster {
     pub(super) fn start(
         program: &Path,
         nodes: u16,
-        launch: Launch,
+        launcher: Launcher,
         settings: &[&str],
     ) -> anyhow::Result<Self> {
         let mut cluster = Self {
             program: program.to_owned(),
             nodes,
-            launch,
-            settings: settings.iter().map(|it| (*it).to_owned()).collect(),
-            base: servers::free_ports(nodes * 10)?,
+            launcher,
+            settings: settings
+                .iter()
+                .map(|setting| (*setting).to_owned())
+                .collect(),
+            base_port: servers::free_ports(nodes * 10)?,
             server: None,
         };
-        cluster.start_again()?;
+        cluster.start_nodes()?;
         Ok(cluster)
     }
 
     /// Starts it where its data is, on the same ports; how long that took until every node had taken a put.
-    pub(super) fn start_again(&mut self) -> anyhow::Result<Duration> {
-        let begun = Instant::now();
+    pub(super) fn start_nodes(&mut self) -> anyhow::Result<Duration> {
+        let start = Instant::now();
         let server = Server::trellis_at(
             &self.program,
             self.nodes,
-            self.base,
+            self.base_port,
             &self.settings,
-            &self.launch,
+            &self.launcher,
         )?;
         self.server = Some(server);
-        Ok(begun.elapsed())
+        Ok(start.elapsed())
     }
 
     /// Stops it in good order.
@@ -84,41 +87,41 @@ impl Cluster {
 
     /// Bytes of each node that are in memory.
     pub(super) fn rss(&self) -> Vec<f64> {
-        let of = |pid| rss_bytes_of(pid).map_or(f64::NAN, |bytes| bytes as f64);
-        self.pids().into_iter().map(of).collect()
+        let read = |pid| rss_bytes(pid).map_or(f64::NAN, |bytes| bytes as f64);
+        self.pids().into_iter().map(read).collect()
     }
 
     /// CPU seconds of each node so far.
-    pub(super) fn cpu(&self) -> Vec<f64> {
-        let of = |pid| cpu_seconds_of(pid).unwrap_or(f64::NAN);
-        self.pids().into_iter().map(of).collect()
+    pub(super) fn cpu_seconds(&self) -> Vec<f64> {
+        let read = |pid| cpu_seconds(pid).unwrap_or(f64::NAN);
+        self.pids().into_iter().map(read).collect()
     }
 
     /// Bytes that each node has had written to the disk so far.
-    pub(super) fn written(&self) -> Vec<f64> {
-        self.pids().into_iter().map(written_bytes_of).collect()
+    pub(super) fn written_bytes(&self) -> Vec<f64> {
+        self.pids().into_iter().map(process_written_bytes).collect()
     }
 
     /// Bytes that all nodes' files take on the disk.
     pub(super) fn disk_bytes(&self) -> u64 {
-        disk_bytes(&self.launch.dir)
+        disk_bytes(&self.launcher.dir)
     }
 
     /// Measures a load over all nodes.
-    pub(super) fn load(&self, load: &Load) -> anyhow::Result<Figures> {
-        let figures = drive::run(&Plan::new(&self.targets(), load, &[])?)?;
+    pub(super) fn run_load(&self, load: &Load) -> anyhow::Result<RunResult> {
+        let result = drive::run(&Plan::new(&self.targets(), load, &[])?)?;
         ensure!(
-            figures.failed == 0,
+            result.failed == 0,
             "{} operations failed: {}",
-            figures.failed,
-            figures.failures.join("; ")
+            result.failed,
+            result.failures.join("; ")
         );
-        Ok(figures)
+        Ok(result)
     }
 
     /// Asks for something at the admin port of node `index`; what it answers.
     pub(super) fn post(&self, index: u16, path: &str) -> anyhow::Result<String> {
-        let port = self.base + 10 * index + ADMIN_ABOVE;
+        let port = self.base_port + 10 * index + ADMIN_PORT_OFFSET;
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
         let request = format!(
@@ -126,12 +129,12 @@ impl Cluster {
              Content-Length: 2\r\nConnection: close\r\n\r\n{{}}"
         );
         stream.write_all(request.as_bytes())?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        let status = answer.lines().next().unwrap_or_default();
-        let said = answer.lines().last().unwrap_or(status);
-        ensure!(status.contains(" 200"), "{path}: {said}");
-        Ok(said.to_owned())
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        let status = response.lines().next().unwrap_or_default();
+        let body = response.lines().last().unwrap_or(status);
+        ensure!(status.contains(" 200"), "{path}: {body}");
+        Ok(body.to_owned())
     }
 
     pub(super) fn nodes(&self) -> u16 {
@@ -140,9 +143,9 @@ impl Cluster {
 }
 
 /// A closed loop of small jobs.
-pub(super) fn closed(mix: Mix, connections: usize, seconds: f64) -> Load {
+pub(super) fn closed_loop(mix: Mix, connections: usize, seconds: f64) -> Load {
     Load {
-        dialect: drive::Tongue::Beanstalk,
+        dialect: drive::Protocol::Beanstalk,
         mix,
         connections,
         depth: 1,
@@ -160,15 +163,15 @@ pub(super) fn closed(mix: Mix, connections: usize, seconds: f64) -> Load {
 }
 
 /// What others do meanwhile: a few hundred puts a second, each sent when it is due.
-pub(super) fn others(seconds: f64) -> Load {
+pub(super) fn background_load(seconds: f64) -> Load {
     Load {
         depth: 256,
         rate: Some(500.0),
-        ..closed(Mix::Put, 15, seconds)
+        ..closed_loop(Mix::Put, 15, seconds)
     }
 }
 
-fn written_bytes_of(pid: u32) -> f64 {
+fn process_written_bytes(pid: u32) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
     let line = text
         .lines()
@@ -182,15 +185,15 @@ fn disk_bytes(dir: &Path) -> u64 {
     use std::collections::BTreeSet;
     use std::os::unix::fs::MetadataExt;
 
-    fn walk(dir: &Path, seen: &mut BTreeSet<u64>) -> u64 {
+    fn walk(dir: &Path, visited_inodes: &mut BTreeSet<u64>) -> u64 {
         let mut sum = 0;
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else {
                 continue;
             };
             if metadata.is_dir() {
-                sum += walk(&entry.path(), seen);
-            } else if seen.insert(metadata.ino()) {
+                sum += walk(&entry.path(), visited_inodes);
+            } else if visited_inodes.insert(metadata.ino()) {
                 // A snapshot's files are links to those of the state.
                 sum += metadata.blocks() * 512;
             }
@@ -202,18 +205,18 @@ fn disk_bytes(dir: &Path) -> u64 {
 
 /// Waits until something is so.
 pub(super) fn wait_until(
-    what: &str,
-    bound: Duration,
-    mut is_so: impl FnMut() -> anyhow::Result<Result<(), String>>,
+    description: &str,
+    timeout: Duration,
+    mut check: impl FnMut() -> anyhow::Result<Result<(), String>>,
 ) -> anyhow::Result<Duration> {
-    let begun = Instant::now();
+    let start = Instant::now();
     loop {
-        match is_so()? {
-            Ok(()) => return Ok(begun.elapsed()),
-            Err(last) => ensure!(
-                begun.elapsed() < bound,
-                "{what}: not within {} s; last seen: {last}",
-                bound.as_secs()
+        match check()? {
+            Ok(()) => return Ok(start.elapsed()),
+            Err(last_state) => ensure!(
+                start.elapsed() < timeout,
+                "{description}: not within {} s; last seen: {last_state}",
+                timeout.as_secs()
             ),
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -221,8 +224,8 @@ pub(super) fn wait_until(
 }
 
 /// The largest of some nodes' figures.
-pub(super) fn largest(of: &[f64]) -> f64 {
-    of.iter().copied().fold(f64::NAN, f64::max)
+pub(super) fn largest(values: &[f64]) -> f64 {
+    values.iter().copied().fold(f64::NAN, f64::max)
 }
 
 /// What each node's figure grew by.
@@ -235,7 +238,7 @@ pub(super) fn growth(before: &[f64], after: &[f64]) -> Vec<f64> {
 }
 
 /// A latency of the whole operation.
-pub(super) fn p99(figures: &Figures) -> anyhow::Result<f64> {
-    let latency = crate::table::main_latency(figures).context("nothing was timed")?;
+pub(super) fn p99_us(result: &RunResult) -> anyhow::Result<f64> {
+    let latency = crate::table::main_latency(result).context("nothing was timed")?;
     Ok(latency.p99_us)
 }

@@ -3,7 +3,7 @@
 mod backlog;
 mod client;
 mod cluster;
-mod crowds;
+mod connections;
 mod progress;
 mod storms;
 mod traffic;
@@ -17,7 +17,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::cluster::Cluster;
 use self::verdict::Verdict;
-use crate::servers::Site;
+use crate::servers::WorkDir;
 use crate::{disk, machine, table};
 
 /// `trellis-bench scale`
@@ -58,17 +58,17 @@ pub(crate) struct ScaleArgs {
     json: Option<PathBuf>,
 }
 
-type Experiment = fn(&Ground) -> anyhow::Result<Vec<Verdict>>;
+type Experiment = fn(&ExperimentContext) -> anyhow::Result<Vec<Verdict>>;
 /// What it takes on two cores with nothing else to do, roughly.
-type Seconds = fn(&ScaleArgs) -> f64;
+type DurationEstimate = fn(&ScaleArgs) -> f64;
 
 /// By name, in the order in which they are made: each with a cluster of its own.
-const EXPERIMENTS: &[(&str, Experiment, Seconds)] = &[
-    ("tubes", crowds::tubes, |args| {
+const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
+    ("tubes", connections::many_tubes, |args| {
         30.0 + args.tubes as f64 / 2e3
     }),
-    ("waiting", crowds::waiting, |_| 35.0),
-    ("ready", backlog::ready, |args| {
+    ("waiting", connections::blocked_reserves, |_| 35.0),
+    ("ready", backlog::ready_jobs, |args| {
         let more = if args.jobs > backlog::MILLION {
             50.0
         } else {
@@ -79,93 +79,104 @@ const EXPERIMENTS: &[(&str, Experiment, Seconds)] = &[
     ("storms", storms::storms, |args| {
         140.0 + args.storm as f64 / 6e3
     }),
-    ("bodies", traffic::bodies, |_| 25.0),
+    ("bodies", traffic::large_bodies, |_| 25.0),
     ("churn", traffic::churn, |args| 10.0 + 60.0 * args.minutes),
-    ("gone", backlog::gone, |args| 15.0 + args.gone as f64 / 20e3),
-    ("transfer", storms::transfer, |_| 45.0),
+    ("gone", backlog::deleted_jobs, |args| {
+        15.0 + args.gone as f64 / 20e3
+    }),
+    ("transfer", storms::leadership_transfer, |_| 45.0),
 ];
 /// Bytes of disk that a job takes on all nodes together while there are many: log, state, and a snapshot that keeps what
 /// compaction has replaced.
 const DISK_BYTES_PER_JOB: f64 = 1_600.0;
 
 /// What an experiment stands on.
-struct Ground<'a> {
+struct ExperimentContext<'a> {
     args: &'a ScaleArgs,
-    site: &'a Site,
+    work_dir: &'a WorkDir,
 }
 
-impl Ground<'_> {
+impl ExperimentContext<'_> {
     /// A new cluster, its settings at their defaults but for those named.
-    fn cluster(&self, name: &str, settings: &[&str]) -> anyhow::Result<Cluster> {
-        let launch = self.site.launch(name)?;
-        Cluster::start(&self.args.trellis, self.args.nodes, launch, settings)
+    fn start_cluster(&self, name: &str, settings: &[&str]) -> anyhow::Result<Cluster> {
+        let launcher = self.work_dir.launcher(name)?;
+        Cluster::start(&self.args.trellis, self.args.nodes, launcher, settings)
     }
 }
 
 /// Makes the experiments and prints what they found. False if one could not be made; a bar that is not held is told.
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
-    let wanted: Vec<&str> = args
+    let requested: Vec<&str> = args
         .only
         .split([' ', ','])
-        .filter(|word| !word.is_empty())
+        .filter(|item| !item.is_empty())
         .collect();
-    let known = |word: &&str| EXPERIMENTS.iter().any(|(name, ..)| name == word);
-    if let Some(unknown) = wanted.iter().find(|word| !known(word)) {
+    let is_known = |item: &&str| EXPERIMENTS.iter().any(|(name, ..)| name == item);
+    if let Some(unknown) = requested.iter().find(|item| !is_known(item)) {
         let names: Vec<&str> = EXPERIMENTS.iter().map(|(name, ..)| *name).collect();
         anyhow::bail!("--only names '{unknown}'; known are {}", names.join(", "));
     }
-    raise_open_files()?;
-    let site = Site::new(&args.data_dir)?;
-    println!("{}", machine::described(&args.data_dir));
+    raise_open_files_limit()?;
+    let work_dir = WorkDir::new(&args.data_dir)?;
+    println!("{}", machine::describe(&args.data_dir));
 
-    let chosen: Vec<_> = EXPERIMENTS
+    let selected: Vec<_> = EXPERIMENTS
         .iter()
-        .filter(|(name, ..)| wanted.is_empty() || wanted.contains(name))
+        .filter(|(name, ..)| requested.is_empty() || requested.contains(name))
         .collect();
-    let seconds: f64 = chosen.iter().map(|(_, _, seconds)| seconds(args)).sum();
+    let seconds: f64 = selected.iter().map(|(_, _, seconds)| seconds(args)).sum();
     eprintln!(
         "about {:.0} minutes on two idle cores; up to {:.0} GB of disk",
         (seconds / 60.0).ceil(),
         (1.0 + args.jobs.max(2 * args.storm) as f64 * DISK_BYTES_PER_JOB / 1e9).ceil()
     );
 
-    let mut sound = true;
-    let mut all: Vec<Verdict> = Vec::new();
-    for (name, experiment, _) in chosen {
-        let ground = Ground { args, site: &site };
+    let mut all_measured = true;
+    let mut all_verdicts: Vec<Verdict> = Vec::new();
+    for (name, experiment, _) in selected {
+        let context = ExperimentContext {
+            args,
+            work_dir: &work_dir,
+        };
         let sync = disk::probe(&args.data_dir)?;
         eprintln!(
             "{name}; fdatasync p50 {}, p99 {}; load average {:.1}",
-            table::duration(sync.p50_us),
-            table::duration(sync.p99_us),
-            crate::figures::load_average()
+            table::format_micros(sync.p50_us),
+            table::format_micros(sync.p99_us),
+            crate::measurement::load_average()
         );
-        match experiment(&ground) {
+        match experiment(&context) {
             Ok(verdicts) => {
                 for verdict in &verdicts {
                     eprintln!("  {}", verdict.row().join(" | "));
                 }
-                all.extend(verdicts);
+                all_verdicts.extend(verdicts);
             }
             Err(error) => {
-                sound = false;
+                all_measured = false;
                 eprintln!("  NOT MEASURED: {error:#}");
-                all.push(Verdict::told(*name, format!("NOT MEASURED: {error:#}")));
+                all_verdicts.push(Verdict::without_target(
+                    *name,
+                    format!("NOT MEASURED: {error:#}"),
+                ));
             }
         }
-        site.clear()?;
+        work_dir.clear()?;
     }
-    let rows = all.iter().map(Verdict::row);
-    println!("\n{}", table::grid(&["what", "figure", "bar", ""], rows));
+    let rows = all_verdicts.iter().map(Verdict::row);
+    println!(
+        "\n{}",
+        table::format_table(&["what", "figure", "bar", ""], rows)
+    );
     if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_vec_pretty(&all)?)
+        std::fs::write(path, serde_json::to_vec_pretty(&all_verdicts)?)
             .with_context(|| format!("can't write {}", path.display()))?;
     }
-    Ok(sound)
+    Ok(all_measured)
 }
 
 /// Ten thousand sockets are more than a shell allows by default; the servers inherit it.
-fn raise_open_files() -> anyhow::Result<()> {
+fn raise_open_files_limit() -> anyhow::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(
         Resource::Nofile,

@@ -5,42 +5,42 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// How often something is said.
-const EVERY: Duration = Duration::from_secs(10);
+const PRINT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Counts towards a number, from several threads.
 pub(super) struct Progress {
-    what: &'static str,
-    of: u64,
+    label: &'static str,
+    total: u64,
     done: AtomicU64,
-    begun: Instant,
-    said: Mutex<Instant>,
+    start: Instant,
+    last_printed: Mutex<Instant>,
 }
 
 impl Progress {
-    pub(super) fn towards(of: u64, what: &'static str) -> Self {
+    pub(super) fn new(total: u64, label: &'static str) -> Self {
         let now = Instant::now();
         Self {
-            what,
-            of,
+            label,
+            total,
             done: AtomicU64::new(0),
-            begun: now,
-            said: Mutex::new(now),
+            start: now,
+            last_printed: Mutex::new(now),
         }
     }
 
     /// So many more are done.
     pub(super) fn add(&self, count: u64) {
         let done = self.done.fetch_add(count, Ordering::Relaxed) + count;
-        let Ok(mut said) = self.said.try_lock() else {
+        let Ok(mut last_printed) = self.last_printed.try_lock() else {
             return;
         };
-        if said.elapsed() >= EVERY {
-            *said = Instant::now();
+        if last_printed.elapsed() >= PRINT_INTERVAL {
+            *last_printed = Instant::now();
             eprintln!(
                 "    {done} of {} {} after {:.0} s",
-                self.of,
-                self.what,
-                self.begun.elapsed().as_secs_f64()
+                self.total,
+                self.label,
+                self.start.elapsed().as_secs_f64()
             );
         }
     }

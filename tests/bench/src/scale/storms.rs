@@ -7,50 +7,51 @@ use bytes::Bytes;
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::Ground;
+use super::ExperimentContext;
 use super::client::{Client, put_many};
-use super::cluster::{Cluster, others, p99, wait_until};
+use super::cluster::{Cluster, background_load, p99_us, wait_until};
 use super::verdict::Verdict;
-use crate::figures::Figures;
+use crate::measurement::RunResult;
 use crate::table;
 
 /// Seconds of calm, and of a storm; it breaks this long after the beginning.
-const SECONDS: f64 = 10.0;
-const LULL: Duration = Duration::from_secs(2);
+const LOAD_SECONDS: f64 = 10.0;
+const STORM_DELAY: Duration = Duration::from_secs(2);
 /// After many puts the disk's side comes to rest before a calm is measured: else it is none, and flatters the storm.
-const REST: Duration = Duration::from_secs(6);
+const SETTLE_TIME: Duration = Duration::from_secs(6);
 /// The whole of it may take so long.
-const STORM_MAX: Duration = Duration::from_secs(120);
+const STORM_TIMEOUT: Duration = Duration::from_secs(120);
 /// Seconds for which a job of the kick is delayed: longer than the benchmark takes.
-const LONG: u32 = 36_000;
+const LONG_DELAY_SECONDS: u32 = 36_000;
 
 /// Many jobs falling due at once, kicked at once, and a snapshot of them all.
-pub(super) fn storms(ground: &Ground) -> anyhow::Result<Vec<Verdict>> {
-    let count = ground.args.storm;
-    let cluster = ground.cluster("storms", &[])?;
+pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
+    let count = context.args.storm;
+    let cluster = context.start_cluster("storms", &[])?;
     let targets = cluster.targets();
-    let first = targets.first().context("no node")?.clone();
+    let first_target = targets.first().context("no node")?.clone();
     let body = Bytes::from_static(&[b'x'; 64]);
     let mut verdicts = Vec::new();
 
     // All fall due within the second that begins at `due`: as far ahead as putting them may take.
     let tube = TubeName::parse(b"due")?;
-    let ahead = 26 + count / 15_000;
-    let begun = Instant::now();
-    let delay = || u32::try_from(ahead.saturating_sub(begun.elapsed().as_secs())).unwrap_or(1);
+    let lead_seconds = 26 + count / 15_000;
+    let start = Instant::now();
+    let delay =
+        || u32::try_from(lead_seconds.saturating_sub(start.elapsed().as_secs())).unwrap_or(1);
     put_many(&targets, &tube, count, &body, delay)?;
-    let due = begun + Duration::from_secs(ahead);
-    std::thread::sleep(REST);
+    let due = start + Duration::from_secs(lead_seconds);
+    std::thread::sleep(SETTLE_TIME);
     ensure!(
-        due.saturating_duration_since(Instant::now()).as_secs_f64() > SECONDS + 6.0,
+        due.saturating_duration_since(Instant::now()).as_secs_f64() > LOAD_SECONDS + 6.0,
         "putting the jobs took so long that they are due already"
     );
-    let calm = cluster.load(&others(SECONDS))?;
-    std::thread::sleep(due.saturating_duration_since(Instant::now() + LULL));
-    let (during, took) = in_storm(&cluster, Duration::ZERO, || {
-        let mut client = Client::open(&first)?;
+    let baseline = cluster.run_load(&background_load(LOAD_SECONDS))?;
+    std::thread::sleep(due.saturating_duration_since(Instant::now() + STORM_DELAY));
+    let (during, elapsed) = measure_during(&cluster, Duration::ZERO, || {
+        let mut client = Client::open(&first_target)?;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        wait_until("all are ready", STORM_MAX, || {
+        wait_until("all are ready", STORM_TIMEOUT, || {
             let ready = client.stat(Some(&tube), "current-jobs-ready")?;
             Ok(if ready == count {
                 Ok(())
@@ -59,96 +60,104 @@ pub(super) fn storms(ground: &Ground) -> anyhow::Result<Vec<Verdict>> {
             })
         })
     })?;
-    verdicts.push(verdict(
+    verdicts.push(latency_verdict(
         &format!("{count} delayed jobs fall due in one second"),
-        &calm,
+        &baseline,
         &during,
-        took,
+        elapsed,
     )?);
 
     let tube = TubeName::parse(b"kick")?;
-    put_many(&targets, &tube, count, &body, || LONG)?;
-    std::thread::sleep(REST);
-    let calm = cluster.load(&others(SECONDS))?;
-    let (during, took) = in_storm(&cluster, LULL, || {
-        let mut client = Client::open(&first)?;
-        client.ask(Request::Use(tube.clone()))?;
-        let begun = Instant::now();
+    put_many(&targets, &tube, count, &body, || LONG_DELAY_SECONDS)?;
+    std::thread::sleep(SETTLE_TIME);
+    let baseline = cluster.run_load(&background_load(LOAD_SECONDS))?;
+    let (during, elapsed) = measure_during(&cluster, STORM_DELAY, || {
+        let mut client = Client::open(&first_target)?;
+        client.round_trip(Request::Use(tube.clone()))?;
+        let start = Instant::now();
         let mut kicked = 0;
         while kicked < count {
             let bound = u32::try_from(count - kicked).unwrap_or(u32::MAX);
-            match client.ask(Request::Kick { bound })? {
+            match client.round_trip(Request::Kick { bound })? {
                 Reply::Kicked(number) if number > 0 => kicked += u64::from(number),
                 other => anyhow::bail!("after {kicked} a kick is answered with {other:?}"),
             }
         }
-        Ok(begun.elapsed())
+        Ok(start.elapsed())
     })?;
-    verdicts.push(verdict(&format!("kick of {count}"), &calm, &during, took)?);
+    verdicts.push(latency_verdict(
+        &format!("kick of {count}"),
+        &baseline,
+        &during,
+        elapsed,
+    )?);
 
-    std::thread::sleep(REST);
-    let calm = cluster.load(&others(SECONDS))?;
-    let (during, took) = in_storm(&cluster, LULL, || {
-        let begun = Instant::now();
+    std::thread::sleep(SETTLE_TIME);
+    let baseline = cluster.run_load(&background_load(LOAD_SECONDS))?;
+    let (during, elapsed) = measure_during(&cluster, STORM_DELAY, || {
+        let start = Instant::now();
         // All at once, each asked until it is written.
         std::thread::scope(|scope| {
-            let ask = |node| cluster.post(node, "/v1/snapshot?wait=true");
-            let asked: Vec<_> = (0..cluster.nodes())
-                .map(|node| scope.spawn(move || ask(node)))
+            let request_snapshot = |node| cluster.post(node, "/v1/snapshot?wait=true");
+            let pending: Vec<_> = (0..cluster.nodes())
+                .map(|node| scope.spawn(move || request_snapshot(node)))
                 .collect();
-            for asked in asked {
-                let said = asked
+            for pending in pending {
+                let response = pending
                     .join()
                     .map_err(|_| anyhow::anyhow!("a thread died that asked for a snapshot"))??;
-                ensure!(said.contains("wrote a snapshot"), "a snapshot: {said}");
+                ensure!(
+                    response.contains("wrote a snapshot"),
+                    "a snapshot: {response}"
+                );
             }
-            Ok(begun.elapsed())
+            Ok(start.elapsed())
         })
     })?;
-    verdicts.push(verdict(
+    verdicts.push(latency_verdict(
         &format!("each node makes a snapshot of {} jobs", 2 * count),
-        &calm,
+        &baseline,
         &during,
-        took,
+        elapsed,
     )?);
     Ok(verdicts)
 }
 
 /// What others see while `storm` happens, `after` the beginning, and how long it took.
-fn in_storm(
+fn measure_during(
     cluster: &Cluster,
-    after: Duration,
+    delay: Duration,
     storm: impl FnOnce() -> anyhow::Result<Duration> + Send,
-) -> anyhow::Result<(Figures, Duration)> {
+) -> anyhow::Result<(RunResult, Duration)> {
     std::thread::scope(|scope| {
         let storm = scope.spawn(move || {
-            std::thread::sleep(after);
+            std::thread::sleep(delay);
             storm()
         });
-        let figures = cluster.load(&others(SECONDS));
-        let took = storm
+        let result = cluster.run_load(&background_load(LOAD_SECONDS));
+        let elapsed = storm
             .join()
             .map_err(|_| anyhow::anyhow!("the storm's thread died"))?;
-        Ok((figures?, took?))
+        Ok((result?, elapsed?))
     })
 }
 
-fn verdict(
-    what: &str,
-    calm: &Figures,
-    during: &Figures,
-    took: Duration,
+fn latency_verdict(
+    description: &str,
+    baseline: &RunResult,
+    during: &RunResult,
+    elapsed: Duration,
 ) -> anyhow::Result<Verdict> {
-    let ratio = p99(during)? / p99(calm)?;
-    let worst = table::main_latency(during).map_or(f64::NAN, |it| it.max_us);
+    let ratio = p99_us(during)? / p99_us(baseline)?;
+    let worst = table::main_latency(during).map_or(f64::NAN, |latency| latency.max_us);
     Ok(Verdict::new(
-        format!("{what}: put p99 of others / calm"),
+        format!("{description}: put p99 of others / calm"),
         format!(
             "{ratio:.2} ({} and {}; worst {}; it took {:.2} s)",
-            table::duration(p99(during)?),
-            table::duration(p99(calm)?),
-            table::duration(worst),
-            took.as_secs_f64()
+            table::format_micros(p99_us(during)?),
+            table::format_micros(p99_us(baseline)?),
+            table::format_micros(worst),
+            elapsed.as_secs_f64()
         ),
         "at most 1.5",
         ratio <= 1.5,
@@ -156,23 +165,27 @@ fn verdict(
 }
 
 /// Leadership handed over under load, three times.
-pub(super) fn transfer(ground: &Ground) -> anyhow::Result<Vec<Verdict>> {
-    let cluster = ground.cluster("transfer", &[])?;
+pub(super) fn leadership_transfer(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
+    let cluster = context.start_cluster("transfer", &[])?;
     let mut gaps = Vec::new();
     for _ in 0..3 {
-        let (during, _) = in_storm(&cluster, Duration::from_secs(3), || {
-            let begun = Instant::now();
+        let (during, _) = measure_during(&cluster, Duration::from_secs(3), || {
+            let start = Instant::now();
             cluster.post(0, "/v1/transfer-leader")?;
-            Ok(begun.elapsed())
+            Ok(start.elapsed())
         })?;
-        gaps.push(table::main_latency(&during).map_or(f64::NAN, |it| it.max_us));
+        gaps.push(table::main_latency(&during).map_or(f64::NAN, |latency| latency.max_us));
     }
     gaps.sort_by(f64::total_cmp);
     let median = gaps.get(1).copied().unwrap_or(f64::NAN);
-    let all: Vec<String> = gaps.iter().map(|gap| table::duration(*gap)).collect();
+    let formatted: Vec<String> = gaps.iter().map(|gap| table::format_micros(*gap)).collect();
     Ok(vec![Verdict::new(
         "leadership handed over under 500 puts/s, no operation failed: the slowest put",
-        format!("median {} of {}", table::duration(median), all.join(", ")),
+        format!(
+            "median {} of {}",
+            table::format_micros(median),
+            formatted.join(", ")
+        ),
         "at most 100 ms",
         median <= 100_000.0,
     )])

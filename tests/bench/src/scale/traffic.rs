@@ -6,58 +6,58 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use trellis_types::TubeName;
 
-use super::Ground;
+use super::ExperimentContext;
 use super::client::put_many;
-use super::cluster::{closed, growth, largest};
+use super::cluster::{closed_loop, growth, largest};
 use super::progress::Progress;
-use super::verdict::{Verdict, bytes};
+use super::verdict::{Verdict, format_bytes};
 use crate::plan::{Load, Mix};
 use crate::table;
 
 /// The largest body that the settings allow by default, and a very large one.
-const LARGE: usize = 65_535;
-const VERY_LARGE: usize = 16 << 20;
+const LARGE_BODY_BYTES: usize = 65_535;
+const VERY_LARGE_BODY_BYTES: usize = 16 << 20;
 
 /// Put, reserve and delete of large jobs.
-pub(super) fn bodies(ground: &Ground) -> anyhow::Result<Vec<Verdict>> {
+pub(super) fn large_bodies(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let mut verdicts = Vec::new();
     for (size, connections, settings) in [
-        (LARGE, 16, &[][..]),
-        (VERY_LARGE, 4, &["body_bytes_max=67108864"][..]),
+        (LARGE_BODY_BYTES, 16, &[][..]),
+        (VERY_LARGE_BODY_BYTES, 4, &["body_bytes_max=67108864"][..]),
     ] {
-        let cluster = ground.cluster(&format!("bodies-{size}"), settings)?;
+        let cluster = context.start_cluster(&format!("bodies-{size}"), settings)?;
         let load = Load {
             body_bytes: size,
-            ..closed(Mix::Cycle, connections, 6.0)
+            ..closed_loop(Mix::Cycle, connections, 6.0)
         };
-        let figures = cluster.load(&load)?;
-        let latency = table::main_latency(&figures).context("nothing was timed")?;
+        let result = cluster.run_load(&load)?;
+        let latency = table::main_latency(&result).context("nothing was timed")?;
         verdicts.push(Verdict::new(
             format!(
                 "cycles of {} bodies, {connections} connections",
-                bytes(size as f64)
+                format_bytes(size as f64)
             ),
             format!(
                 "{:.1}/s, {}/s; p50 {}, p99 {}; largest node {}",
-                figures.per_second,
-                bytes(figures.per_second * size as f64),
-                table::duration(latency.p50_us),
-                table::duration(latency.p99_us),
-                bytes(largest(&cluster.rss()))
+                result.per_second,
+                format_bytes(result.per_second * size as f64),
+                table::format_micros(latency.p50_us),
+                table::format_micros(latency.p99_us),
+                format_bytes(largest(&cluster.rss()))
             ),
             "no failure",
-            figures.operations > 0,
+            result.operations > 0,
         ));
     }
     Ok(verdicts)
 }
 
 /// Short jobs beside one that stays: the disk must not grow.
-pub(super) fn churn(ground: &Ground) -> anyhow::Result<Vec<Verdict>> {
-    const SLICE: f64 = 9.0;
+pub(super) fn churn(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
+    const SLICE_SECONDS: f64 = 9.0;
 
-    let minutes = ground.args.minutes;
-    let cluster = ground.cluster("churn", &[])?;
+    let minutes = context.args.minutes;
+    let cluster = context.start_cluster("churn", &[])?;
     let tube = TubeName::parse(b"old")?;
     put_many(
         &cluster.targets(),
@@ -66,24 +66,24 @@ pub(super) fn churn(ground: &Ground) -> anyhow::Result<Vec<Verdict>> {
         &Bytes::from_static(&[b'x'; 256]),
         || 0,
     )?;
-    let written = cluster.written();
-    let begun = Instant::now();
-    let (progress, mut said) = (
-        Progress::towards((60.0 * minutes) as u64, "seconds of cycles"),
+    let written = cluster.written_bytes();
+    let start = Instant::now();
+    let (progress, mut reported_seconds) = (
+        Progress::new((60.0 * minutes) as u64, "seconds of cycles"),
         0,
     );
     let (mut operations, mut sizes, mut rates) = (0.0, Vec::new(), Vec::new());
-    while begun.elapsed() < Duration::from_secs_f64(60.0 * minutes) {
-        let load = closed(Mix::Cycle, 64, SLICE);
-        let figures = cluster.load(&load)?;
+    while start.elapsed() < Duration::from_secs_f64(60.0 * minutes) {
+        let load = closed_loop(Mix::Cycle, 64, SLICE_SECONDS);
+        let result = cluster.run_load(&load)?;
         // What was done while nothing counted was written as well.
-        operations += figures.per_second * (load.seconds + load.warm_up);
-        rates.push(figures.per_second);
+        operations += result.per_second * (load.seconds + load.warm_up);
+        rates.push(result.per_second);
         sizes.push(cluster.disk_bytes() as f64);
-        progress.add(begun.elapsed().as_secs().saturating_sub(said));
-        said = begun.elapsed().as_secs();
+        progress.add(start.elapsed().as_secs().saturating_sub(reported_seconds));
+        reported_seconds = start.elapsed().as_secs();
     }
-    let per_node = largest(&growth(&written, &cluster.written()));
+    let per_node = largest(&growth(&written, &cluster.written_bytes()));
     let amplification = per_node / (operations * 256.0);
     let (early, late) = sizes.split_at(sizes.len() / 2);
     let (early, late) = (largest(early), largest(late));
@@ -98,8 +98,8 @@ pub(super) fn churn(ground: &Ground) -> anyhow::Result<Vec<Verdict>> {
             ),
             format!(
                 "at most {} in the first half, {} in the second",
-                bytes(early),
-                bytes(late)
+                format_bytes(early),
+                format_bytes(late)
             ),
             "at most 1.1 × the first half",
             late <= 1.1 * early,

@@ -13,7 +13,7 @@ pub(crate) struct Verdict {
 
 impl Verdict {
     /// A figure without a bar.
-    pub(crate) fn told(what: impl Into<String>, figure: impl Into<String>) -> Self {
+    pub(crate) fn without_target(what: impl Into<String>, figure: impl Into<String>) -> Self {
         Self {
             what: what.into(),
             figure: figure.into(),
@@ -26,19 +26,19 @@ impl Verdict {
     pub(crate) fn new(
         what: impl Into<String>,
         figure: impl Into<String>,
-        bar: impl Into<String>,
+        target: impl Into<String>,
         holds: bool,
     ) -> Self {
         Self {
             what: what.into(),
             figure: figure.into(),
-            bar: bar.into(),
+            bar: target.into(),
             holds: Some(holds),
         }
     }
 
     pub(crate) fn row(&self) -> Vec<String> {
-        let word = match self.holds {
+        let status = match self.holds {
             Some(true) => "holds",
             Some(false) => "FALLS SHORT",
             None => "",
@@ -47,13 +47,13 @@ impl Verdict {
             self.what.clone(),
             self.figure.clone(),
             self.bar.clone(),
-            word.to_owned(),
+            status.to_owned(),
         ]
     }
 }
 
 /// Bytes, in a unit in which they are easily read.
-pub(crate) fn bytes(count: f64) -> String {
+pub(crate) fn format_bytes(count: f64) -> String {
     if count.abs() < 10_240.0 {
         format!("{count:.0} B")
     } else if count.abs() < 10_485_760.0 {

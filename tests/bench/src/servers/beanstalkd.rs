@@ -1,26 +1,26 @@
 use std::path::Path;
 
-use super::{Launch, Server, free_ports};
-use crate::drive::Tongue;
+use super::{Launcher, Server, free_ports};
+use crate::drive::Protocol;
 
 impl Server {
     /// Starts beanstalkd with `args` behind its address; with `-b` among them its log is in the launch's folder.
     pub(crate) fn beanstalkd(
         program: &Path,
         args: &[&str],
-        launch: &Launch,
+        launcher: &Launcher,
     ) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
-        let mut server = Self::new("beanstalkd", launch, Tongue::Beanstalk, &[port])?;
-        let mut command = launch.command(program);
+        let mut server = Self::new("beanstalkd", launcher, Protocol::Beanstalk, &[port])?;
+        let mut command = launcher.command(program);
         command.args(["-l", "127.0.0.1", "-p", &port.to_string()]);
         for arg in args {
             command.arg(arg);
             if *arg == "-b" {
-                command.arg(launch.folder("log")?);
+                command.arg(launcher.create_subdir("log")?);
             }
         }
         server.spawn(command)?;
-        server.ready()
+        server.wait_until_ready()
     }
 }

@@ -2,20 +2,20 @@
 
 use std::path::Path;
 
-use super::{Launch, Server, free_ports};
-use crate::drive::Tongue;
+use super::{Launcher, Server, free_ports};
+use crate::drive::Protocol;
 
 impl Server {
     /// Starts ElasticMQ on loopback, without storage or logging. `jars` is the directory of its class path.
-    pub(crate) fn elasticmq(jars: &Path, launch: &Launch) -> anyhow::Result<Self> {
+    pub(crate) fn elasticmq(jars: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
-        let mut server = Self::new("elasticmq", launch, Tongue::Sqs, &[port])?;
-        let logging = launch.folder("elasticmq")?.join("logback.xml");
+        let mut server = Self::new("elasticmq", launcher, Protocol::Sqs, &[port])?;
+        let logging = launcher.create_subdir("elasticmq")?.join("logback.xml");
         std::fs::write(
             &logging,
             r#"<configuration><root level="OFF"/></configuration>"#,
         )?;
-        let mut command = launch.command("java");
+        let mut command = launcher.command("java");
         // The collector with the highest throughput, and a heap that need not grow during a measurement.
         command.args(["-XX:+UseParallelGC", "-Xms1g"]);
         command.args([
@@ -31,6 +31,6 @@ impl Server {
         command.arg("-cp").arg(jars.join("*"));
         command.arg("org.elasticmq.server.Main");
         server.spawn(command)?;
-        server.ready()
+        server.wait_until_ready()
     }
 }

@@ -1,7 +1,7 @@
 use std::path::Path;
 
-use super::{Launch, Server, free_ports};
-use crate::drive::Tongue;
+use super::{Launcher, Server, free_ports};
+use crate::drive::Protocol;
 
 /// Members of the cluster.
 const MEMBERS: u16 = 3;
@@ -10,20 +10,20 @@ const QUOTA_BYTES: &str = "8589934592";
 
 impl Server {
     /// Starts three members of etcd.
-    pub(crate) fn etcd(program: &Path, launch: &Launch) -> anyhow::Result<Self> {
+    pub(crate) fn etcd(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let base = free_ports(2 * MEMBERS)?;
         let ports: Vec<u16> = (0..MEMBERS).map(|member| base + 2 * member).collect();
-        let mut server = Self::new("etcd", launch, Tongue::Etcd, &ports)?;
-        let all: Vec<String> = ports
+        let mut server = Self::new("etcd", launcher, Protocol::Etcd, &ports)?;
+        let members: Vec<String> = ports
             .iter()
             .map(|port| format!("m{port}=http://127.0.0.1:{}", port + 1))
             .collect();
         for port in &ports {
             let client = format!("http://127.0.0.1:{port}");
             let peer = format!("http://127.0.0.1:{}", port + 1);
-            let mut command = launch.command(program);
+            let mut command = launcher.command(program);
             command.args(["--name", &format!("m{port}"), "--data-dir"]);
-            command.arg(launch.folder(&format!("m{port}"))?);
+            command.arg(launcher.create_subdir(&format!("m{port}"))?);
             command.args([
                 "--listen-client-urls",
                 &client,
@@ -38,13 +38,13 @@ impl Server {
             ]);
             command.args([
                 "--initial-cluster",
-                &all.join(","),
+                &members.join(","),
                 "--initial-cluster-state",
                 "new",
             ]);
             command.args(["--quota-backend-bytes", QUOTA_BYTES, "--log-level", "error"]);
             server.spawn(command)?;
         }
-        server.ready()
+        server.wait_until_ready()
     }
 }

@@ -7,8 +7,8 @@ mod nats;
 mod nginx;
 mod rabbitmq;
 mod redis;
-mod site;
 mod trellis;
+mod work_dir;
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
@@ -19,23 +19,23 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::drive::{self, Tongue};
+use crate::drive::{self, Protocol};
 
-pub(crate) use nats::Sync as NatsSync;
-pub(crate) use site::Site;
+pub(crate) use nats::SyncPolicy as NatsSync;
+pub(crate) use work_dir::WorkDir;
 
 /// Candidates for the first port. They are below the range that tests reserve ports in.
 const PORTS: std::ops::Range<u16> = 12_300..19_900;
 /// How long a server may take until it serves.
-const START_MAX: Duration = Duration::from_secs(240);
+const START_TIMEOUT: Duration = Duration::from_secs(240);
 /// How long it may take to stop before it is killed.
-const STOP_MAX: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long one try at finding out whether it serves may take.
-const PROOF_MAX: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where a server's things go.
 #[derive(Clone, Debug)]
-pub(crate) struct Launch {
+pub(crate) struct Launcher {
     /// Its data and its settings; empty before.
     pub(crate) dir: PathBuf,
     /// What it says; made anew.
@@ -43,10 +43,10 @@ pub(crate) struct Launch {
     /// Where its system calls that make data durable are written down, one a line, with the moment; slows it.
     pub(crate) trace: Option<PathBuf>,
     /// The [`Site`] on whose ground this is.
-    site: PathBuf,
+    work_dir: PathBuf,
 }
 
-impl Launch {
+impl Launcher {
     /// The same, with the calls that make data durable written down.
     pub(crate) fn traced(mut self) -> Self {
         self.trace = Some(self.dir.join("trace"));
@@ -68,7 +68,7 @@ impl Launch {
     }
 
     /// A folder of its own in the server's.
-    fn folder(&self, name: &str) -> anyhow::Result<PathBuf> {
+    fn create_subdir(&self, name: &str) -> anyhow::Result<PathBuf> {
         let path = self.dir.join(name);
         std::fs::create_dir_all(&path)
             .with_context(|| format!("can't create {}", path.display()))?;
@@ -81,33 +81,38 @@ impl Launch {
 pub(crate) struct Server {
     children: Vec<Child>,
     /// How many of the first children only serve the others.
-    attendants: usize,
+    support_processes: usize,
     /// Where clients connect.
     pub(crate) targets: Vec<String>,
-    tongue: Tongue,
+    protocol: Protocol,
     name: String,
     log: PathBuf,
-    site: PathBuf,
+    work_dir: PathBuf,
     /// Folders in which a node leaves its process id, if the nodes are not our own children.
     node_dirs: Vec<PathBuf>,
 }
 
 impl Server {
     /// One that has no process yet.
-    fn new(name: &str, launch: &Launch, tongue: Tongue, ports: &[u16]) -> anyhow::Result<Self> {
-        File::create(&launch.log)
-            .with_context(|| format!("can't write {}", launch.log.display()))?;
+    fn new(
+        name: &str,
+        launcher: &Launcher,
+        protocol: Protocol,
+        ports: &[u16],
+    ) -> anyhow::Result<Self> {
+        File::create(&launcher.log)
+            .with_context(|| format!("can't write {}", launcher.log.display()))?;
         Ok(Self {
             children: Vec::new(),
-            attendants: 0,
+            support_processes: 0,
             targets: ports
                 .iter()
                 .map(|port| format!("127.0.0.1:{port}"))
                 .collect(),
-            tongue,
+            protocol,
             name: name.to_owned(),
-            log: launch.log.clone(),
-            site: launch.site.clone(),
+            log: launcher.log.clone(),
+            work_dir: launcher.work_dir.clone(),
             node_dirs: Vec::new(),
         })
     }
@@ -121,11 +126,11 @@ impl Server {
             }
         }
         command
-            .env(site::MARK, &self.site)
+            .env(work_dir::MARKER_VARIABLE, &self.work_dir)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        let _starting = site::starting();
+        let _spawn_guard = work_dir::lock_spawning();
         let child = command
             .spawn()
             .with_context(|| format!("can't start {}", self.name))?;
@@ -134,9 +139,11 @@ impl Server {
     }
 
     /// Waits until each of the first `count` targets takes a job.
-    fn wait_for(&mut self, count: usize) -> anyhow::Result<()> {
-        let tongue = self.tongue;
-        self.wait_until(count, |address| drive::prove(address, tongue, PROOF_MAX))
+    fn wait_until_serving(&mut self, count: usize) -> anyhow::Result<()> {
+        let protocol = self.protocol;
+        self.wait_until(count, |address| {
+            drive::check_serving(address, protocol, CHECK_TIMEOUT)
+        })
     }
 
     /// Waits until `check` succeeds for each of the first `count` targets.
@@ -145,10 +152,10 @@ impl Server {
         count: usize,
         check: impl Fn(SocketAddr) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let begun = Instant::now();
+        let start = Instant::now();
         for target in self.targets.iter().take(count) {
             let address: SocketAddr = target.parse()?;
-            while let Err(last) = check(address) {
+            while let Err(last_error) = check(address) {
                 for child in &mut self.children {
                     if let Some(status) = child.try_wait()? {
                         bail!(
@@ -159,8 +166,8 @@ impl Server {
                     }
                 }
                 ensure!(
-                    begun.elapsed() < START_MAX,
-                    "{target} of {} does not serve: {last:#}; see {}",
+                    start.elapsed() < START_TIMEOUT,
+                    "{target} of {} does not serve: {last_error:#}; see {}",
                     self.name,
                     self.log.display()
                 );
@@ -171,8 +178,8 @@ impl Server {
     }
 
     /// All that it needs is running: waits until it serves everywhere.
-    fn ready(mut self) -> anyhow::Result<Self> {
-        self.wait_for(self.targets.len())?;
+    fn wait_until_ready(mut self) -> anyhow::Result<Self> {
+        self.wait_until_serving(self.targets.len())?;
         Ok(self)
     }
 
@@ -188,12 +195,12 @@ impl Server {
     /// The processes that serve.
     pub(crate) fn pids(&self) -> Vec<u32> {
         if self.node_dirs.is_empty() {
-            let serving = self.children.iter().skip(self.attendants);
+            let serving = self.children.iter().skip(self.support_processes);
             return serving.map(Child::id).collect();
         }
         self.node_dirs
             .iter()
-            .filter_map(|dir| pid_in(dir))
+            .filter_map(|dir| read_pid(dir))
             .collect()
     }
 }
@@ -203,14 +210,14 @@ impl Drop for Server {
         let nodes: Vec<u32> = self
             .node_dirs
             .iter()
-            .filter_map(|dir| pid_in(dir))
+            .filter_map(|dir| read_pid(dir))
             .collect();
         // Attendants last: the others take leave of them.
         for child in self.children.iter().rev() {
             let _ = kill_process(Pid::from_child(child), Signal::TERM);
         }
-        let begun = Instant::now();
-        while begun.elapsed() < STOP_MAX {
+        let start = Instant::now();
+        while start.elapsed() < STOP_TIMEOUT {
             let stopped = |child: &mut Child| matches!(child.try_wait(), Ok(Some(_)));
             if self.children.iter_mut().all(stopped) {
                 return;
@@ -230,7 +237,7 @@ impl Drop for Server {
     }
 }
 
-fn pid_in(dir: &Path) -> Option<u32> {
+fn read_pid(dir: &Path) -> Option<u32> {
     std::fs::read_to_string(dir.join("pid"))
         .ok()?
         .trim()
@@ -251,12 +258,12 @@ pub(crate) fn free_ports(count: u16) -> anyhow::Result<u16> {
 }
 
 /// What a program says of its version: the first line that it prints when asked.
-pub(crate) fn version_of(program: &Path, flag: &str) -> Option<String> {
-    let said = Command::new(program)
+pub(crate) fn program_version(program: &Path, flag: &str) -> Option<String> {
+    let output = Command::new(program)
         .arg(flag)
         .stdin(Stdio::null())
         .output()
         .ok()?;
-    let text = String::from_utf8_lossy(&said.stdout).into_owned();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
     text.lines().next().map(|line| line.trim().to_owned())
 }

@@ -1,14 +1,14 @@
 use std::path::Path;
 
-use super::{Launch, Server, free_ports};
-use crate::drive::Tongue;
+use super::{Launcher, Server, free_ports};
+use crate::drive::Protocol;
 
 /// Servers of the cluster.
 const SERVERS: u16 = 3;
 
 /// When JetStream syncs its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sync {
+pub(crate) enum SyncPolicy {
     /// Before it acknowledges.
     Always,
     /// As it does unless it is told otherwise: every two minutes.
@@ -17,20 +17,24 @@ pub(crate) enum Sync {
 
 impl Server {
     /// Starts three NATS servers with JetStream.
-    pub(crate) fn nats(program: &Path, sync: Sync, launch: &Launch) -> anyhow::Result<Self> {
+    pub(crate) fn nats(
+        program: &Path,
+        sync: SyncPolicy,
+        launcher: &Launcher,
+    ) -> anyhow::Result<Self> {
         let base = free_ports(2 * SERVERS)?;
         let ports: Vec<u16> = (0..SERVERS).map(|server| base + 2 * server).collect();
-        let mut server = Self::new("nats-server", launch, Tongue::Nats, &ports)?;
+        let mut server = Self::new("nats-server", launcher, Protocol::Nats, &ports)?;
         let routes: Vec<String> = ports
             .iter()
             .map(|port| format!("\"nats://127.0.0.1:{}\"", port + 1))
             .collect();
         let sync = match sync {
-            Sync::Always => "sync_interval: always",
-            Sync::Default => "",
+            SyncPolicy::Always => "sync_interval: always",
+            SyncPolicy::Default => "",
         };
         for port in &ports {
-            let dir = launch.folder(&format!("s{port}"))?;
+            let dir = launcher.create_subdir(&format!("s{port}"))?;
             let settings = dir.join("settings.conf");
             let text = format!(
                 "server_name: s{port}\nlisten: \"127.0.0.1:{port}\"\n\
@@ -41,10 +45,10 @@ impl Server {
                 routes.join(", ")
             );
             std::fs::write(&settings, text)?;
-            let mut command = launch.command(program);
+            let mut command = launcher.command(program);
             command.arg("--config").arg(settings);
             server.spawn(command)?;
         }
-        server.ready()
+        server.wait_until_ready()
     }
 }

@@ -3,15 +3,15 @@
 use std::net::TcpStream;
 use std::path::Path;
 
-use super::{Launch, Server, free_ports};
-use crate::drive::Tongue;
+use super::{Launcher, Server, free_ports};
+use crate::drive::Protocol;
 
 impl Server {
     /// Starts nginx in one process, which responds to every request with 204.
-    pub(crate) fn nginx(program: &Path, launch: &Launch) -> anyhow::Result<Self> {
+    pub(crate) fn nginx(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
-        let mut server = Self::new("nginx", launch, Tongue::Http, &[port])?;
-        let dir = launch.folder("nginx")?;
+        let mut server = Self::new("nginx", launcher, Protocol::Http, &[port])?;
+        let dir = launcher.create_subdir("nginx")?;
         let settings = format!(
             "daemon off; master_process off; pid nginx.pid; error_log stderr;\n\
              events {{ worker_connections 16384; }}\n\
@@ -21,7 +21,7 @@ impl Server {
              server {{ listen 127.0.0.1:{port} backlog=4096; return 204; }} }}\n"
         );
         std::fs::write(dir.join("nginx.conf"), settings)?;
-        let mut command = launch.command(program);
+        let mut command = launcher.command(program);
         command.arg("-p").arg(dir).args(["-c", "nginx.conf"]);
         server.spawn(command)?;
         server.wait_until(1, |address| Ok(TcpStream::connect(address).map(drop)?))?;

@@ -2,8 +2,8 @@ use std::path::Path;
 
 use anyhow::ensure;
 
-use super::{Launch, Server, free_ports};
-use crate::drive::Tongue;
+use super::{Launcher, Server, free_ports};
+use crate::drive::Protocol;
 
 /// Nodes of the cluster.
 const NODES: u16 = 3;
@@ -11,29 +11,29 @@ const NODES: u16 = 3;
 impl Server {
     /// Starts three RabbitMQ nodes, with a port mapper of their own. `program` is `rabbitmq-server` as the release has it,
     /// not the wrapper of a distribution, which insists on a user and on folders of its own.
-    pub(crate) fn rabbitmq(program: &Path, launch: &Launch) -> anyhow::Result<Self> {
+    pub(crate) fn rabbitmq(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let base = free_ports(2 * NODES + 1)?;
-        let mapper = (base + 2 * NODES).to_string();
+        let epmd_port = (base + 2 * NODES).to_string();
         let ports: Vec<u16> = (0..NODES).map(|node| base + 2 * node).collect();
-        let mut server = Self::new("rabbitmq-server", launch, Tongue::Amqp, &ports)?;
+        let mut server = Self::new("rabbitmq-server", launcher, Protocol::Amqp, &ports)?;
 
-        let home = launch.folder("home")?;
+        let home = launcher.create_subdir("home")?;
         let cookie = home.join(".erlang.cookie");
         std::fs::write(&cookie, "trellisbench")?;
-        owner_only(&cookie)?;
+        restrict_to_owner(&cookie)?;
         let plugins = home.join("enabled_plugins");
         std::fs::write(&plugins, "[].")?;
-        let nothing = home.join("nothing");
-        std::fs::write(&nothing, "")?;
+        let empty_file = home.join("nothing");
+        std::fs::write(&empty_file, "")?;
 
-        let mut attendant = launch.command("epmd");
-        attendant.args(["-port", &mapper, "-address", "127.0.0.1"]);
-        server.spawn(attendant)?;
-        server.attendants = 1;
+        let mut epmd = launcher.command("epmd");
+        epmd.args(["-port", &epmd_port, "-address", "127.0.0.1"]);
+        server.spawn(epmd)?;
+        server.support_processes = 1;
 
         let name = |port: &u16| format!("bench{port}@localhost");
         for (index, port) in ports.iter().enumerate() {
-            let dir = launch.folder(&format!("node-{index}"))?;
+            let dir = launcher.create_subdir(&format!("node-{index}"))?;
             let mut settings = format!(
                 "listeners.tcp.1 = 127.0.0.1:{port}\nlog.file.level = error\n\
                  cluster_formation.peer_discovery_backend = classic_config\n"
@@ -47,10 +47,10 @@ impl Server {
             }
             let file = dir.join("rabbitmq.conf");
             std::fs::write(&file, settings)?;
-            let mut command = launch.command(program);
+            let mut command = launcher.command(program);
             command
                 .env("HOME", &home)
-                .env("ERL_EPMD_PORT", &mapper)
+                .env("ERL_EPMD_PORT", &epmd_port)
                 .env("ERL_EPMD_ADDRESS", "127.0.0.1")
                 .env("RABBITMQ_NODENAME", name(port))
                 .env("RABBITMQ_NODE_PORT", port.to_string())
@@ -58,7 +58,7 @@ impl Server {
                 .env("RABBITMQ_MNESIA_BASE", dir.join("data"))
                 .env("RABBITMQ_LOG_BASE", dir.join("log"))
                 .env("RABBITMQ_CONFIG_FILE", &file)
-                .env("RABBITMQ_CONF_ENV_FILE", &nothing)
+                .env("RABBITMQ_CONF_ENV_FILE", &empty_file)
                 .env("RABBITMQ_ENABLED_PLUGINS_FILE", &plugins)
                 // Input is "allowed" so that the script becomes the server rather than its parent; none comes.
                 .env("RABBITMQ_ALLOW_INPUT", "true")
@@ -68,7 +68,7 @@ impl Server {
                 );
             server.spawn(command)?;
             // One after the other: the first makes the cluster, the others find it.
-            server.wait_for(index + 1)?;
+            server.wait_until_serving(index + 1)?;
         }
         ensure!(server.pids().len() == usize::from(NODES), "a node is gone");
         Ok(server)
@@ -76,7 +76,7 @@ impl Server {
 }
 
 /// Erlang refuses a cookie that others may read.
-fn owner_only(path: &Path) -> anyhow::Result<()> {
+fn restrict_to_owner(path: &Path) -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
 
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;

@@ -1,14 +1,14 @@
 use std::path::Path;
 
-use super::{Launch, Server, free_ports};
-use crate::drive::Tongue;
+use super::{Launcher, Server, free_ports};
+use crate::drive::Protocol;
 
 impl Server {
     /// Starts Redis with its log synced before each answer, and no snapshots beside it.
-    pub(crate) fn redis(program: &Path, launch: &Launch) -> anyhow::Result<Self> {
+    pub(crate) fn redis(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
-        let mut server = Self::new("redis-server", launch, Tongue::Redis, &[port])?;
-        let mut command = launch.command(program);
+        let mut server = Self::new("redis-server", launcher, Protocol::Redis, &[port])?;
+        let mut command = launcher.command(program);
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string()]);
         command.args([
             "--appendonly",
@@ -18,8 +18,8 @@ impl Server {
             "--save",
             "",
         ]);
-        command.arg("--dir").arg(launch.folder("data")?);
+        command.arg("--dir").arg(launcher.create_subdir("data")?);
         server.spawn(command)?;
-        server.ready()
+        server.wait_until_ready()
     }
 }

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use trellis_types::{GroupId, JobId};
 
 use crate::{
-    Coverage, Finding, Invariant, Run,
+    Coverage, Finding, Invariant, Run, display,
     history::{Call, MILLI, Nanos, NodeEvent, Reply, SECOND},
-    partition::Plan,
-    slice,
+    partition::Partition,
 };
 
 /// A failover over a slow network leaves cluster time behind by the delay of its messages. After all nodes were down, it
@@ -16,54 +15,66 @@ use crate::{
 const COLD_START_STEP_MAX: Nanos = 2 * SECOND;
 
 /// Samples of the nodes, ages of jobs, and waits that end.
-pub(super) fn check(run: &Run, plan: &Plan, coverage: &mut Coverage) -> Vec<Finding> {
-    let each = run.groups.all().iter();
-    let samples: Vec<_> = each
-        .filter_map(|group| samples(run, *group, coverage))
+pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Vec<Finding> {
+    let groups = run.groups.all().iter();
+    let sample_findings: Vec<_> = groups
+        .filter_map(|group| check_samples(run, *group, coverage))
         .collect();
-    let others = [ages(run, plan, coverage), waits(run)];
-    samples
+    let others = [
+        check_ages(run, partition, coverage),
+        check_reserve_timeouts(run),
+    ];
+    sample_findings
         .into_iter()
         .chain(others.into_iter().flatten())
         .collect()
 }
 
 /// More applied, and yet an earlier time.
-fn samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<Finding> {
-    let mut told: Vec<_> = run
+fn check_samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<Finding> {
+    let mut samples: Vec<_> = run
         .samples
         .iter()
-        .filter(|sample| run.groups.of_node(&sample.node) == Some(group))
-        .filter_map(|sample| Some((sample.applied, sample.now?, sample)))
+        .filter(|sample| run.groups.group_of(&sample.node) == Some(group))
+        .filter_map(|sample| Some((sample.applied_index, sample.cluster_time?, sample)))
         .collect();
-    let what = "samples of the cluster's time".to_owned();
-    *coverage.conditions.entry(what).or_default() += told.len() as u64;
-    told.sort_by_key(|(applied, now, _)| (*applied, *now));
+    let label = "samples of the cluster's time".to_owned();
+    *coverage.conditions.entry(label).or_default() += samples.len() as u64;
+    samples.sort_by_key(|(applied, now, _)| (*applied, *now));
     // A node reads index and time one after the other, while it goes on applying.
-    let apart = run.header.bounds.late_ms;
-    let mut latest = None;
-    for (applied, now, sample) in told {
-        if let Some((before, then, of)) = latest
-            && now.saturating_add(apart) < then
+    let tolerance_ms = run.header.bounds.late_ms;
+    let mut previous = None;
+    for (applied, now, sample) in samples {
+        if let Some((previous_index, previous_time, previous_sample)) = previous
+            && now.saturating_add(tolerance_ms) < previous_time
         {
-            let words = format!(
-                "the cluster's time was {then} ms at applied index {before} and {now} ms at {applied}"
+            let description = format!(
+                "the cluster's time was {previous_time} ms at applied index {previous_index} and {now} ms at {applied}"
             );
-            let lines = vec![line(run, of), line(run, sample)];
-            return Some(Finding::new(run, Invariant::I12, sample.t, words, lines));
+            let lines = vec![
+                format_sample(run, previous_sample),
+                format_sample(run, sample),
+            ];
+            return Some(Finding::new(
+                run,
+                Invariant::I12,
+                sample.time,
+                description,
+                lines,
+            ));
         }
-        latest = Some((applied, now, sample));
+        previous = Some((applied, now, sample));
     }
     None
 }
 
-fn line(run: &Run, sample: &crate::run::Sample) -> String {
+fn format_sample(run: &Run, sample: &crate::run::Sample) -> String {
     format!(
         "{} {}: applied {} at {} ms",
-        slice::moment(run, sample.t),
+        display::format_time(run, sample.time),
         sample.node,
-        sample.applied,
-        sample.now.unwrap_or_default()
+        sample.applied_index,
+        sample.cluster_time.unwrap_or_default()
     )
 }
 
@@ -72,62 +83,73 @@ fn was_down(run: &Run, group: GroupId, from: Nanos, to: Nanos) -> bool {
     let mut running = BTreeSet::new();
     let events = run.node_events.iter();
     events
-        .filter(|(_, node, _)| run.groups.of_node(node) == Some(group))
-        .any(|(t, node, event)| match event {
+        .filter(|(_, node, _)| run.groups.group_of(node) == Some(group))
+        .any(|(time, node, event)| match event {
             NodeEvent::Started => {
                 running.insert(node);
                 false
             }
             NodeEvent::Killed => {
-                running.remove(node) && running.is_empty() && (from..to).contains(t)
+                running.remove(node) && running.is_empty() && (from..to).contains(time)
             }
             NodeEvent::DiskFailed => false,
         })
 }
 
 /// A job is as old as the time since its put.
-fn ages(run: &Run, plan: &Plan, coverage: &mut Coverage) -> Option<Finding> {
+fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Option<Finding> {
     let early = run.header.bounds.early_ms.saturating_mul(MILLI);
     let late = run.header.bounds.late_ms.saturating_mul(MILLI);
-    let mut ages = 0;
-    for job in &plan.jobs {
+    let mut ages_checked = 0;
+    for job in &partition.jobs {
         let put = &run.ops[job.put];
-        for at in &job.ops {
-            let op = &run.ops[*at];
-            let Some(Reply::JobStats(seen)) = op.answer() else {
+        for index in &job.ops {
+            let op = &run.ops[*index];
+            let Some(Reply::JobStats(stats)) = op.reply() else {
                 continue;
             };
-            ages += 1;
+            ages_checked += 1;
             // Whole seconds, cut off.
-            let least = seen.age.saturating_mul(SECOND);
-            let most = seen.age.saturating_add(1).saturating_mul(SECOND);
-            let longest = op.heard.saturating_sub(put.from).saturating_add(early);
-            let put_at = if put.answer().is_some() {
-                put.heard
+            let age_min = stats.age.saturating_mul(SECOND);
+            let age_max = stats.age.saturating_add(1).saturating_mul(SECOND);
+            let elapsed_max = op
+                .completed_at
+                .saturating_sub(put.invoked_at)
+                .saturating_add(early);
+            let put_at = if put.reply().is_some() {
+                put.completed_at
             } else {
-                op.from
+                op.invoked_at
             };
             // A second comes no sooner than the log moves.
-            let group = JobId(job.facts.id).group();
-            let log = run.standstill(&[group]);
-            let until = log.put_off(put_at.saturating_add(most));
-            let is_too_old = least > longest
-                && (least - longest > COLD_START_STEP_MAX
-                    || !was_down(run, group, put.from, op.heard));
-            if is_too_old || until.saturating_add(late) < op.from {
-                let words = format!(
+            let group = JobId(job.params.id).group();
+            let stalls = run.stalls_of(&[group]);
+            let next_second_due = stalls.postpone(put_at.saturating_add(age_max));
+            let is_too_old = age_min > elapsed_max
+                && (age_min - elapsed_max > COLD_START_STEP_MAX
+                    || !was_down(run, group, put.invoked_at, op.completed_at));
+            if is_too_old || next_second_due.saturating_add(late) < op.invoked_at {
+                let description = format!(
                     "job {} is {} s old, and yet between {:.3} s and {:.3} s have gone by since its put",
-                    job.facts.id,
-                    seen.age,
-                    seconds(op.from.saturating_sub(put_at)),
-                    seconds(op.heard.saturating_sub(put.from)),
+                    job.params.id,
+                    stats.age,
+                    seconds(op.invoked_at.saturating_sub(put_at)),
+                    seconds(op.completed_at.saturating_sub(put.invoked_at)),
                 );
-                let slice = slice::lines(run, [job.put, *at]);
-                return Some(Finding::new(run, Invariant::I12, op.heard, words, slice));
+                let excerpt = display::format_ops(run, [job.put, *index]);
+                return Some(Finding::new(
+                    run,
+                    Invariant::I12,
+                    op.completed_at,
+                    description,
+                    excerpt,
+                ));
             }
         }
     }
-    coverage.conditions.insert("ages of jobs".to_owned(), ages);
+    coverage
+        .conditions
+        .insert("ages of jobs".to_owned(), ages_checked);
     None
 }
 
@@ -136,17 +158,17 @@ fn seconds(time: Nanos) -> f64 {
 }
 
 /// A wait does not time out before its time.
-fn waits(run: &Run) -> Option<Finding> {
+fn check_reserve_timeouts(run: &Run) -> Option<Finding> {
     let early = run.header.bounds.early_ms.saturating_mul(MILLI);
-    run.ops.iter().enumerate().find_map(|(at, op)| {
+    run.ops.iter().enumerate().find_map(|(index, op)| {
         let Call::Reserve { timeout, .. } = &op.call else {
             return None;
         };
-        if op.answer() != Some(&Reply::TimedOut) {
+        if op.reply() != Some(&Reply::TimedOut) {
             return None;
         }
-        let waited = op.heard - op.from;
-        let words = match timeout {
+        let waited = op.completed_at - op.invoked_at;
+        let description = match timeout {
             None => "a wait without an end timed out".to_owned(),
             // A draining node answers within a second, so that the client can settle its jobs (docs/COMPAT.md).
             Some(_) if run.is_during_drain(op) => return None,
@@ -159,7 +181,13 @@ fn waits(run: &Run) -> Option<Finding> {
             }
             Some(_) => return None,
         };
-        let slice = slice::lines(run, [at]);
-        Some(Finding::new(run, Invariant::I12, op.heard, words, slice))
+        let excerpt = display::format_ops(run, [index]);
+        Some(Finding::new(
+            run,
+            Invariant::I12,
+            op.completed_at,
+            description,
+            excerpt,
+        ))
     })
 }

@@ -3,51 +3,59 @@
 use std::collections::HashMap;
 
 use crate::{
-    Coverage, Finding, Invariant, Run,
+    Coverage, Finding, Invariant, Run, display,
     history::{MILLI, Nanos, NodeEvent},
-    slice,
 };
 
 /// How long after its disk has failed a node may answer what it had synced before, in
 /// milliseconds.
-const LAST_WORDS_MS: u64 = 1_000;
+const GRACE_PERIOD_MS: u64 = 1_000;
 
 /// Nothing that went through the log is acknowledged by a node from a moment after its disk failed
 /// until it was started again.
 pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
-    let mut dead: HashMap<&str, Vec<(Nanos, Nanos)>> = HashMap::new();
-    for (t, node, event) in &run.node_events {
-        let times = dead.entry(node).or_default();
+    let mut disk_failures: HashMap<&str, Vec<(Nanos, Nanos)>> = HashMap::new();
+    for (time, node, event) in &run.node_events {
+        let intervals = disk_failures.entry(node).or_default();
         match event {
-            NodeEvent::DiskFailed => times.push((*t, Nanos::MAX)),
+            NodeEvent::DiskFailed => intervals.push((*time, Nanos::MAX)),
             NodeEvent::Started | NodeEvent::Killed => {
-                if let Some((_, to)) = times.last_mut() {
-                    *to = (*to).min(*t);
+                if let Some((_, to)) = intervals.last_mut() {
+                    *to = (*to).min(*time);
                 }
             }
         }
     }
-    let count = dead.values().map(|times| times.len() as u64).sum();
+    let count = disk_failures
+        .values()
+        .map(|intervals| intervals.len() as u64)
+        .sum();
     coverage.conditions.insert("failed disks".to_owned(), count);
     let mut findings = Vec::new();
-    for (at, op) in run.ops.iter().enumerate() {
+    for (index, op) in run.ops.iter().enumerate() {
         if !op.is_acknowledged() || op.call.may_bypass_log() {
             continue;
         }
-        let (_, node) = run.whose(op);
-        let Some(times) = dead.get(node) else {
+        let (_, node) = run.client_and_node(op);
+        let Some(intervals) = disk_failures.get(node) else {
             continue;
         };
-        let breach = times.iter().find(|(from, to)| {
-            op.from > from.saturating_add(LAST_WORDS_MS * MILLI) && op.heard < *to
+        let violation = intervals.iter().find(|(from, to)| {
+            op.invoked_at > from.saturating_add(GRACE_PERIOD_MS * MILLI) && op.completed_at < *to
         });
-        if let Some((from, _)) = breach {
-            let words = format!(
+        if let Some((from, _)) = violation {
+            let description = format!(
                 "{node} acknowledged a change although its disk had failed at {}",
-                slice::moment(run, *from)
+                display::format_time(run, *from)
             );
-            let slice = slice::lines(run, [at]);
-            findings.push(Finding::new(run, Invariant::I19, op.heard, words, slice));
+            let excerpt = display::format_ops(run, [index]);
+            findings.push(Finding::new(
+                run,
+                Invariant::I19,
+                op.completed_at,
+                description,
+                excerpt,
+            ));
             break;
         }
     }

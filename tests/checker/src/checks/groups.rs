@@ -6,117 +6,132 @@ use std::collections::{HashMap, HashSet};
 use trellis_types::{GroupId, JobId, Seconds};
 
 use crate::{
-    Coverage, Finding, Invariant, Operation, Outcome, Run,
+    Coverage, Finding, Invariant, Operation, Outcome, Run, display,
     history::{Call, MILLI, Nanos, NodeEvent, Reply, SECOND},
-    partition::{JobFile, Plan},
-    slice,
+    partition::{JobHistory, Partition},
 };
 
 /// How long a job may lie ready beside one who waits for it in several groups, while nothing is broken that he
 /// needs. Notified he takes it at once; if that is lost, only when he looks again after five seconds.
-const BESIDE_MAX: Nanos = 4 * SECOND;
+const DELIVERY_DELAY_MAX: Nanos = 4 * SECOND;
 
 /// How long a group that is well may take for what concerns it alone.
-const ALONE_MAX: Nanos = 4 * SECOND;
+const LOCAL_LATENCY_MAX: Nanos = 4 * SECOND;
 
-pub(super) fn check(run: &Run, plan: &Plan, coverage: &mut Coverage) -> Vec<Finding> {
-    let mut findings: Vec<_> = strays(run).into_iter().collect();
-    findings.extend(spoken_for(run, coverage));
-    findings.extend(waits(run, plan, coverage));
-    findings.extend(undisturbed(run, coverage));
+pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Vec<Finding> {
+    let mut findings: Vec<_> = check_id_groups(run).into_iter().collect();
+    findings.extend(check_majorities(run, coverage));
+    findings.extend(check_cross_group_reserves(run, partition, coverage));
+    findings.extend(check_fault_isolation(run, coverage));
     findings
 }
 
 /// Ids that name another group than one that owned the tube.
-fn strays(run: &Run) -> Option<Finding> {
-    run.ops.iter().enumerate().find_map(|(at, op)| {
-        let (Call::Put { tube, .. }, Some(Reply::Inserted { job })) = (&op.call, op.answer())
-        else {
+fn check_id_groups(run: &Run) -> Option<Finding> {
+    run.ops.iter().enumerate().find_map(|(index, op)| {
+        let (Call::Put { tube, .. }, Some(Reply::Inserted { job })) = (&op.call, op.reply()) else {
             return None;
         };
         let owners = run.groups.owners(tube);
-        let words = format!(
+        let description = format!(
             "a put into tube {tube} of {owners:?} was given the id {job}, which is of group {}",
             job.group()
         );
-        let slice = slice::lines(run, [at]);
+        let excerpt = display::format_ops(run, [index]);
         (!owners.contains(&job.group()))
-            .then(|| Finding::new(run, Invariant::G7, op.heard, words, slice))
+            .then(|| Finding::new(run, Invariant::G7, op.completed_at, description, excerpt))
     })
 }
 
 /// Answers that needed a group of which no majority lived from the question to the answer.
-fn spoken_for(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
-    let lost: Vec<_> = run.groups.all().iter().map(|it| lost(run, *it)).collect();
-    let mut asked = 0;
-    for (at, op) in run.ops.iter().enumerate() {
-        let mut needed = match (&op.call, op.answer()) {
+fn check_majorities(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
+    let outages: Vec<_> = run
+        .groups
+        .all()
+        .iter()
+        .map(|id| majority_outages(run, *id))
+        .collect();
+    let mut requests = 0;
+    for (index, op) in run.ops.iter().enumerate() {
+        let mut needed = match (&op.call, op.reply()) {
             (Call::Reserve { tubes, .. }, Some(Reply::TimedOut)) => {
                 let owners = tubes.iter().map(|tube| run.groups.owners(tube));
-                owners.filter_map(only).collect()
+                owners.filter_map(sole_group).collect()
             }
             (Call::Reserve { .. }, Some(Reply::DeadlineSoon)) => Vec::new(),
-            _ => Vec::from_iter(only(&run.groups.concerned(op))),
+            _ => Vec::from_iter(sole_group(&run.groups.involved(op))),
         }
         .into_iter();
-        let without = |group: &GroupId| {
-            let mut times = lost[usize::from(group.0)].iter();
-            times.any(|(from, to)| (*from..*to).contains(&op.from) && op.heard < *to)
+        let lacked_majority = |group: &GroupId| {
+            let mut intervals = outages[usize::from(group.0)].iter();
+            intervals
+                .any(|(from, to)| (*from..*to).contains(&op.invoked_at) && op.completed_at < *to)
         };
-        let Some(group) = needed.find(without) else {
+        let Some(group) = needed.find(lacked_majority) else {
             continue;
         };
-        asked += 1;
+        requests += 1;
         if op.is_acknowledged() {
-            let words = format!("group {group} had no majority, and yet somebody answered for it");
-            let slice = slice::lines(run, [at]);
-            return Some(Finding::new(run, Invariant::G4, op.heard, words, slice));
+            let description =
+                format!("group {group} had no majority, and yet somebody answered for it");
+            let excerpt = display::format_ops(run, [index]);
+            return Some(Finding::new(
+                run,
+                Invariant::G4,
+                op.completed_at,
+                description,
+                excerpt,
+            ));
         }
     }
-    let what = "questions to a group without a majority".to_owned();
-    coverage.conditions.insert(what, asked);
+    let label = "questions to a group without a majority".to_owned();
+    coverage.conditions.insert(label, requests);
     None
 }
 
-fn only(groups: &[GroupId]) -> Option<GroupId> {
+fn sole_group(groups: &[GroupId]) -> Option<GroupId> {
     match groups {
-        [one] => Some(*one),
+        [group] => Some(*group),
         _ => None,
     }
 }
 
 /// When fewer nodes of a group lived than were a majority at the beginning.
-fn lost(run: &Run, group: GroupId) -> Vec<(Nanos, Nanos)> {
-    let Some(known) = run.header.groups.get(usize::from(group.0)) else {
+fn majority_outages(run: &Run, group: GroupId) -> Vec<(Nanos, Nanos)> {
+    let Some(config) = run.header.groups.get(usize::from(group.0)) else {
         return Vec::new();
     };
-    let mut alive: HashSet<&String> = known.nodes.iter().collect();
+    let mut alive: HashSet<&String> = config.nodes.iter().collect();
     let majority = alive.len() / 2 + 1;
-    let mut times: Vec<(Nanos, Nanos)> = Vec::new();
-    for (t, node, event) in &run.node_events {
-        if run.groups.of_node(node) != Some(group) {
+    let mut outages: Vec<(Nanos, Nanos)> = Vec::new();
+    for (time, node, event) in &run.node_events {
+        if run.groups.group_of(node) != Some(group) {
             continue;
         }
-        let before = alive.len();
+        let alive_before = alive.len();
         match event {
             NodeEvent::Killed => alive.remove(node),
             NodeEvent::Started => alive.insert(node),
             NodeEvent::DiskFailed => false,
         };
-        if before >= majority && alive.len() < majority {
-            times.push((*t, Nanos::MAX));
-        } else if before < majority
+        if alive_before >= majority && alive.len() < majority {
+            outages.push((*time, Nanos::MAX));
+        } else if alive_before < majority
             && alive.len() >= majority
-            && let Some((_, to)) = times.last_mut()
+            && let Some((_, to)) = outages.last_mut()
         {
-            *to = *t;
+            *to = *time;
         }
     }
-    times
+    outages
 }
 
 /// Jobs that were put while somebody waited in several groups, and that he got late.
-fn waits(run: &Run, plan: &Plan, coverage: &mut Coverage) -> Option<Finding> {
+fn check_cross_group_reserves(
+    run: &Run,
+    partition: &Partition,
+    coverage: &mut Coverage,
+) -> Option<Finding> {
     let paused: HashSet<_> = run
         .ops
         .iter()
@@ -125,106 +140,123 @@ fn waits(run: &Run, plan: &Plan, coverage: &mut Coverage) -> Option<Finding> {
             _ => None,
         })
         .collect();
-    let (mut count, mut slowest, mut late) = (0, 0, None);
-    for file in plan.jobs.iter().filter(|job| !paused.contains(&job.tube)) {
-        let Some((ready, at)) = first_wait(run, file) else {
+    let (mut count, mut slowest, mut finding) = (0, 0, None);
+    for job_history in partition
+        .jobs
+        .iter()
+        .filter(|job| !paused.contains(&job.tube))
+    {
+        let Some((ready_at, index)) = first_cross_group_reserve(run, job_history) else {
             continue;
         };
-        let op = &run.ops[at];
-        let log = run.standstill(&[JobId(file.facts.id).group()]);
-        let since = log.put_off(ready.max(op.from));
-        let beside = op.heard.saturating_sub(since);
-        (count, slowest) = (count + 1, beside.max(slowest));
-        if beside > BESIDE_MAX && late.is_none() {
-            let words = format!(
+        let op = &run.ops[index];
+        let stalls = run.stalls_of(&[JobId(job_history.params.id).group()]);
+        let since = stalls.postpone(ready_at.max(op.invoked_at));
+        let latency = op.completed_at.saturating_sub(since);
+        (count, slowest) = (count + 1, latency.max(slowest));
+        if latency > DELIVERY_DELAY_MAX && finding.is_none() {
+            let description = format!(
                 "job {} was ready for {:.3} s beside one who waited for it",
-                file.facts.id,
-                beside as f64 / SECOND as f64
+                job_history.params.id,
+                latency as f64 / SECOND as f64
             );
-            let slice = slice::lines(run, [file.put, at]);
-            late = Some(Finding::new(run, Invariant::G5, op.heard, words, slice));
+            let excerpt = display::format_ops(run, [job_history.put, index]);
+            finding = Some(Finding::new(
+                run,
+                Invariant::G5,
+                op.completed_at,
+                description,
+                excerpt,
+            ));
         }
     }
     let conditions = &mut coverage.conditions;
     conditions.insert("jobs for who waits in several groups".to_owned(), count);
     conditions.insert("ms the slowest took".to_owned(), slowest / MILLI);
-    late
+    finding
 }
 
 /// When a job was surely ready, and the first reserve that got it, if that one waited in several groups and
 /// nothing was broken that it needed.
-fn first_wait(run: &Run, file: &JobFile) -> Option<(Nanos, usize)> {
-    let put = &run.ops[file.put];
+fn first_cross_group_reserve(run: &Run, job_history: &JobHistory) -> Option<(Nanos, usize)> {
+    let put = &run.ops[job_history.put];
     let Call::Put { delay, .. } = put.call else {
         return None;
     };
-    let ready = put.answer().is_some().then_some(put.heard)?;
-    let mut others = file.ops.iter().copied();
-    let first = others.find(|at| *at != file.put && !run.ops[*at].call.is_read())?;
+    let ready_at = put.reply().is_some().then_some(put.completed_at)?;
+    let mut others = job_history.ops.iter().copied();
+    let first =
+        others.find(|index| *index != job_history.put && !run.ops[*index].call.is_read())?;
     let op = &run.ops[first];
     let Call::Reserve { tubes, timeout } = &op.call else {
         return None;
     };
-    let home = run.groups.of_node(run.whose(op).1)?;
-    let needed = [home, JobId(file.facts.id).group()];
-    let from = ready.min(op.from);
-    let is_well = needed
+    let node_group = run.groups.group_of(run.client_and_node(op).1)?;
+    let needed = [node_group, JobId(job_history.params.id).group()];
+    let from = ready_at.min(op.invoked_at);
+    let is_healthy = needed
         .iter()
-        .all(|group| run.is_quiet_in(*group, from, op.heard));
-    let waits = *timeout != Some(Seconds(0)) && run.groups.are_spanned(tubes);
-    let got = matches!(op.answer(), Some(Reply::Reserved { .. }));
+        .all(|group| run.is_fault_free_in(*group, from, op.completed_at));
+    let is_cross_group = *timeout != Some(Seconds(0)) && run.groups.spans_groups(tubes);
+    let was_reserved = matches!(op.reply(), Some(Reply::Reserved { .. }));
     // One whose first taker is not known may have been with him meanwhile.
-    let alone = file.ops.iter().all(|at| {
-        let other = &run.ops[*at];
-        *at == first || *at == file.put || other.call.is_read() || other.from > op.heard
+    let is_uncontended = job_history.ops.iter().all(|index| {
+        let other = &run.ops[*index];
+        *index == first
+            || *index == job_history.put
+            || other.call.is_read()
+            || other.invoked_at > op.completed_at
     });
-    (delay.0 == 0 && waits && got && is_well && alone).then_some((ready, first))
+    (delay.0 == 0 && is_cross_group && was_reserved && is_healthy && is_uncontended)
+        .then_some((ready_at, first))
 }
 
 /// Whoever asks a node of a group that is well about what that group alone owns is answered, and soon.
-fn undisturbed(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
+fn check_fault_isolation(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
     // Who got a job of another group is asked there, too, whether a hold ends soon.
-    let mut elsewhere: HashMap<u64, Nanos> = HashMap::new();
+    let mut first_remote_job: HashMap<u64, Nanos> = HashMap::new();
     for op in &run.ops {
-        if let Some(Reply::Reserved { job, .. }) = op.answer()
-            && run.groups.of_node(run.whose(op).1) != Some(job.group())
+        if let Some(Reply::Reserved { job, .. }) = op.reply()
+            && run.groups.group_of(run.client_and_node(op).1) != Some(job.group())
         {
-            let since = elsewhere.entry(op.connection).or_insert(op.from);
-            *since = (*since).min(op.from);
+            let since = first_remote_job
+                .entry(op.connection)
+                .or_insert(op.invoked_at);
+            *since = (*since).min(op.invoked_at);
         }
     }
-    let (mut count, mut slowest, mut found) = (0, 0, None);
-    for (at, op) in run.ops.iter().enumerate() {
-        let Some(group) = run.groups.of_node(run.whose(op).1) else {
+    let (mut count, mut slowest, mut first_finding) = (0, 0, None);
+    for (index, op) in run.ops.iter().enumerate() {
+        let Some(group) = run.groups.group_of(run.client_and_node(op).1) else {
             continue;
         };
         let is_reserve = matches!(op.call, Call::Reserve { .. });
-        let has_been_elsewhere = elsewhere
+        let had_remote_job = first_remote_job
             .get(&op.connection)
-            .is_some_and(|since| *since < op.from);
-        if op.heard == Nanos::MAX
-            || !run.is_at_home(op)
-            || (is_reserve && has_been_elsewhere)
-            || !run.is_quiet_in(group, op.from, op.heard)
-            || run.is_quiet(op.from, op.heard)
+            .is_some_and(|since| *since < op.invoked_at);
+        if op.completed_at == Nanos::MAX
+            || !run.is_group_local(op)
+            || (is_reserve && had_remote_job)
+            || !run.is_fault_free_in(group, op.invoked_at, op.completed_at)
+            || run.is_fault_free(op.invoked_at, op.completed_at)
         {
             continue;
         }
-        let took = op.heard - op.from;
-        let beyond = took.saturating_sub(waited(op));
-        (count, slowest) = (count + 1, beyond.max(slowest));
-        if (beyond > ALONE_MAX || is_in_vain(op)) && found.is_none() {
-            found = Some(finding(run, group, at, took));
+        let latency = op.completed_at - op.invoked_at;
+        let excess = latency.saturating_sub(reserve_timeout(op));
+        (count, slowest) = (count + 1, excess.max(slowest));
+        if (excess > LOCAL_LATENCY_MAX || was_unavailable(op)) && first_finding.is_none() {
+            first_finding = Some(isolation_finding(run, group, index, latency));
         }
     }
     let conditions = &mut coverage.conditions;
     conditions.insert("answers of a group beside a broken one".to_owned(), count);
     conditions.insert("ms the slowest of these took".to_owned(), slowest / MILLI);
-    found
+    first_finding
 }
 
 /// For how long somebody was ready to wait for a job.
-fn waited(op: &Operation) -> Nanos {
+fn reserve_timeout(op: &Operation) -> Nanos {
     match &op.call {
         Call::Reserve { timeout, .. } => {
             timeout.map_or(Nanos::MAX, |time| time.as_ms().saturating_mul(MILLI))
@@ -235,18 +267,24 @@ fn waited(op: &Operation) -> Nanos {
 
 /// Told that nobody could be asked, or nothing at all. A connection that is closed may have held something of
 /// the other group.
-fn is_in_vain(op: &Operation) -> bool {
+fn was_unavailable(op: &Operation) -> bool {
     match &op.outcome {
-        Outcome::Said(reply) => matches!(reply, Reply::InternalError | Reply::Draining),
-        Outcome::Unknown(why) => why == "timeout",
+        Outcome::Replied(reply) => matches!(reply, Reply::InternalError | Reply::Draining),
+        Outcome::Unknown(reason) => reason == "timeout",
     }
 }
 
-fn finding(run: &Run, group: GroupId, at: usize, took: Nanos) -> Finding {
-    let words = format!(
+fn isolation_finding(run: &Run, group: GroupId, index: usize, latency: Nanos) -> Finding {
+    let description = format!(
         "nothing was broken in group {group}, and yet it took {:.3} s for what concerns it alone, or refused it",
-        took as f64 / SECOND as f64
+        latency as f64 / SECOND as f64
     );
-    let slice = slice::lines(run, [at]);
-    Finding::new(run, Invariant::G9, run.ops[at].heard, words, slice)
+    let excerpt = display::format_ops(run, [index]);
+    Finding::new(
+        run,
+        Invariant::G9,
+        run.ops[index].completed_at,
+        description,
+        excerpt,
+    )
 }

@@ -5,69 +5,68 @@ use std::collections::HashMap;
 use trellis_types::JobId;
 
 use crate::{
-    Coverage, Finding, Invariant, Run,
+    Coverage, Finding, Invariant, Run, display,
     history::{Call, Reply},
-    slice,
 };
 
 /// Two puts never get one id, and who puts after another of the same group was answered gets the larger id.
 pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut puts = Vec::new();
-    let mut owner: HashMap<u64, usize> = HashMap::new();
-    for (at, op) in run.ops.iter().enumerate() {
+    let mut puts_by_id: HashMap<u64, usize> = HashMap::new();
+    for (index, op) in run.ops.iter().enumerate() {
         if !matches!(op.call, Call::Put { .. }) {
             continue;
         }
-        let Some(Reply::Inserted { job }) = op.answer() else {
+        let Some(Reply::Inserted { job }) = op.reply() else {
             continue;
         };
-        if let Some(first) = owner.insert(job.0, at) {
+        if let Some(first) = puts_by_id.insert(job.0, index) {
             findings.push(Finding::new(
                 run,
                 Invariant::I7,
-                op.heard,
+                op.completed_at,
                 format!("two puts were given the id {job}"),
-                slice::lines(run, [first, at]),
+                display::format_ops(run, [first, index]),
             ));
         }
-        puts.push((at, job.0));
+        puts.push((index, job.0));
     }
     coverage
         .conditions
         .insert("ids in order".to_owned(), puts.len() as u64);
 
     for group in run.groups.all() {
-        let own = puts.iter().copied();
-        let own = own.filter(|(_, id)| JobId(*id).group() == *group);
-        findings.extend(smaller(run, own.collect()));
+        let group_puts = puts.iter().copied();
+        let group_puts = group_puts.filter(|(_, id)| JobId(*id).group() == *group);
+        findings.extend(check_increasing(run, group_puts.collect()));
     }
     findings
 }
 
-fn smaller(run: &Run, puts: Vec<(usize, u64)>) -> Option<Finding> {
+fn check_increasing(run: &Run, puts: Vec<(usize, u64)>) -> Option<Finding> {
     // Puts are sorted by their questions; those answered so far by their answers.
-    let mut answered = puts.clone();
-    answered.sort_by_key(|(at, _)| run.ops[*at].heard);
-    let mut answered = answered.into_iter().peekable();
+    let mut by_completion = puts.clone();
+    by_completion.sort_by_key(|(index, _)| run.ops[*index].completed_at);
+    let mut by_completion = by_completion.into_iter().peekable();
     let mut largest: Option<(usize, u64)> = None;
-    for (at, id) in puts {
-        while let Some((before, largest_id)) =
-            answered.next_if(|(before, _)| run.ops[*before].heard < run.ops[at].from)
+    for (index, id) in puts {
+        while let Some((earlier, earlier_id)) = by_completion
+            .next_if(|(earlier, _)| run.ops[*earlier].completed_at < run.ops[index].invoked_at)
         {
-            if largest.is_none_or(|(_, id)| id < largest_id) {
-                largest = Some((before, largest_id));
+            if largest.is_none_or(|(_, id)| id < earlier_id) {
+                largest = Some((earlier, earlier_id));
             }
         }
-        if let Some((before, larger)) = largest
-            && larger > id
+        if let Some((earlier, largest_id)) = largest
+            && largest_id > id
         {
             return Some(Finding::new(
                 run,
                 Invariant::I7,
-                run.ops[at].heard,
-                format!("a later put was given the smaller id {id}, after {larger}"),
-                slice::lines(run, [before, at]),
+                run.ops[index].completed_at,
+                format!("a later put was given the smaller id {id}, after {largest_id}"),
+                display::format_ops(run, [earlier, index]),
             ));
         }
     }

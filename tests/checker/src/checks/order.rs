@@ -6,79 +6,84 @@ use std::collections::{BTreeMap, BTreeSet};
 use trellis_types::{Seconds, TubeName};
 
 use crate::{
-    Coverage, Finding, Invariant, Run,
+    Coverage, Finding, Invariant, Run, display,
     history::{Call, Nanos, Reply},
-    partition::{Plan, TubeFile},
-    slice,
+    partition::{Partition, TubeHistory},
 };
 
 /// A time in which a job was ready whatever order one chooses.
 #[derive(Clone, Copy, Debug)]
-struct Ready {
+struct ReadyInterval {
     from: Nanos,
     to: Nanos,
     key: (u32, u64),
     job: usize,
-    by: usize,
+    ready_op: usize,
 }
 
 /// Holds each delivery, and each `TIMED_OUT`, against what was surely ready.
 pub(super) fn check(
     run: &Run,
-    plan: &Plan,
-    broken: &BTreeSet<TubeName>,
+    partition: &Partition,
+    failed_tubes: &BTreeSet<TubeName>,
     coverage: &mut Coverage,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut looked = 0;
-    for (name, tube) in plan
+    let mut checked = 0;
+    for (name, tube) in partition
         .tubes
         .iter()
-        .filter(|(name, _)| !broken.contains(*name))
+        .filter(|(name, _)| !failed_tubes.contains(*name))
     {
-        let ready = surely_ready(run, plan, tube);
-        let pauses = pauses(run, tube);
-        let served = served(run, plan, tube);
-        looked += served.len() as u64;
-        if let Some(finding) = first_breach(run, plan, name, &ready, &pauses, &served) {
+        let ready = ready_intervals(run, partition, tube);
+        let pauses = pause_intervals(run, tube);
+        let completed_reserves = completed_reserves(run, partition, tube);
+        checked += completed_reserves.len() as u64;
+        if let Some(finding) =
+            first_violation(run, partition, name, &ready, &pauses, &completed_reserves)
+        {
             findings.push(finding);
         }
     }
     coverage
         .conditions
-        .insert("reserves against what was surely ready".to_owned(), looked);
+        .insert("reserves against what was surely ready".to_owned(), checked);
     findings
 }
 
 /// Reserves of a tube by the moment of their questions, with what they got of it.
-fn served(run: &Run, plan: &Plan, tube: &TubeFile) -> Vec<(usize, Option<usize>)> {
-    let mut served = Vec::new();
+fn completed_reserves(
+    run: &Run,
+    partition: &Partition,
+    tube: &TubeHistory,
+) -> Vec<(usize, Option<usize>)> {
+    let mut reserves = Vec::new();
     for job in &tube.jobs {
-        for op in &plan.jobs[*job].ops {
-            let reserve = matches!(run.ops[*op].call, Call::Reserve { .. });
-            if reserve && matches!(run.ops[*op].answer(), Some(Reply::Reserved { .. })) {
-                served.push((*op, Some(*job)));
+        for op in &partition.jobs[*job].ops {
+            let is_reserve = matches!(run.ops[*op].call, Call::Reserve { .. });
+            if is_reserve && matches!(run.ops[*op].reply(), Some(Reply::Reserved { .. })) {
+                reserves.push((*op, Some(*job)));
             }
         }
     }
     for op in &tube.ops {
         let operation = &run.ops[*op];
-        let reserve = matches!(operation.call, Call::Reserve { .. });
-        if reserve && run.is_firm(operation) {
-            served.push((*op, None));
+        let is_reserve = matches!(operation.call, Call::Reserve { .. });
+        if is_reserve && run.timeout_proves_empty(operation) {
+            reserves.push((*op, None));
         }
     }
-    served.sort_unstable();
-    served
+    reserves.sort_unstable();
+    reserves
 }
 
-fn surely_ready(run: &Run, plan: &Plan, tube: &TubeFile) -> Vec<Ready> {
-    let mut times = Vec::new();
+fn ready_intervals(run: &Run, partition: &Partition, tube: &TubeHistory) -> Vec<ReadyInterval> {
+    let mut intervals = Vec::new();
     for job in &tube.jobs {
-        let file = &plan.jobs[*job];
-        for by in &file.ops {
-            let op = &run.ops[*by];
-            let priority = match (&op.call, op.answer()) {
+        let job_history = &partition.jobs[*job];
+        for ready_op in &job_history.ops {
+            let op = &run.ops[*ready_op];
+            let priority = match (&op.call, op.reply()) {
                 (
                     Call::Put {
                         priority,
@@ -98,87 +103,90 @@ fn surely_ready(run: &Run, plan: &Plan, tube: &TubeFile) -> Vec<Ready> {
                 _ => continue,
             };
             // Whatever else may have changed it, not surely before it became ready.
-            let others = file.ops.iter().filter(|other| **other != *by);
+            let others = job_history.ops.iter().filter(|other| **other != *ready_op);
             let to = others
                 .map(|other| &run.ops[*other])
-                .filter(|other| !other.call.is_read() && other.to() >= op.from)
-                .map(|other| other.from)
+                .filter(|other| !other.call.is_read() && other.latest_effect() >= op.invoked_at)
+                .map(|other| other.invoked_at)
                 .min()
                 .unwrap_or(Nanos::MAX);
             // So may reserves without an answer.
-            let ghosts = tube.ghosts.first().copied().unwrap_or(Nanos::MAX);
-            let to = to.min(ghosts);
-            if to > op.heard {
-                times.push(Ready {
-                    from: op.heard,
+            let first_unseen_reserve = tube.unseen_reserves.first().copied().unwrap_or(Nanos::MAX);
+            let to = to.min(first_unseen_reserve);
+            if to > op.completed_at {
+                intervals.push(ReadyInterval {
+                    from: op.completed_at,
                     to,
-                    key: (priority, file.facts.id),
+                    key: (priority, job_history.params.id),
                     job: *job,
-                    by: *by,
+                    ready_op: *ready_op,
                 });
             }
         }
     }
-    times.sort_by_key(|ready| ready.from);
-    times
+    intervals.sort_by_key(|ready| ready.from);
+    intervals
 }
 
 /// Times in which the tube may have been paused.
-fn pauses(run: &Run, tube: &TubeFile) -> Vec<(Nanos, Nanos)> {
+fn pause_intervals(run: &Run, tube: &TubeHistory) -> Vec<(Nanos, Nanos)> {
     let late = run.header.bounds.late_ms.saturating_mul(1_000_000);
-    let of = |op: &usize| {
+    let interval = |op: &usize| {
         let operation = &run.ops[*op];
         let Call::PauseTube { tube, delay } = &operation.call else {
             return None;
         };
         let pause = delay.as_ms().saturating_mul(1_000_000);
-        let over = run
-            .standstill(run.groups.owners(tube))
-            .put_off(operation.to().saturating_add(pause));
-        (delay.0 > 0).then(|| (operation.from, over.saturating_add(late)))
+        let pause_end = run
+            .stalls_of(run.groups.owners(tube))
+            .postpone(operation.latest_effect().saturating_add(pause));
+        (delay.0 > 0).then(|| (operation.invoked_at, pause_end.saturating_add(late)))
     };
-    tube.ops.iter().filter_map(of).collect()
+    tube.ops.iter().filter_map(interval).collect()
 }
 
-fn first_breach(
+fn first_violation(
     run: &Run,
-    plan: &Plan,
+    partition: &Partition,
     name: &TubeName,
-    ready: &[Ready],
+    ready: &[ReadyInterval],
     pauses: &[(Nanos, Nanos)],
-    served: &[(usize, Option<usize>)],
+    reserves: &[(usize, Option<usize>)],
 ) -> Option<Finding> {
-    let mut coming = ready.iter().peekable();
-    let mut there: BTreeMap<(u32, u64), Ready> = BTreeMap::new();
-    for (at, got) in served {
-        let op = &run.ops[*at];
-        while let Some(ready) = coming.next_if(|ready| ready.from <= op.from) {
-            there.insert(ready.key, *ready);
+    let mut upcoming = ready.iter().peekable();
+    let mut ready_now: BTreeMap<(u32, u64), ReadyInterval> = BTreeMap::new();
+    for (index, delivered) in reserves {
+        let op = &run.ops[*index];
+        while let Some(ready) = upcoming.next_if(|ready| ready.from <= op.invoked_at) {
+            ready_now.insert(ready.key, *ready);
         }
-        there.retain(|_, ready| ready.to > op.from);
+        ready_now.retain(|_, ready| ready.to > op.invoked_at);
         if pauses
             .iter()
-            .any(|(from, to)| *from <= op.heard && *to >= op.from)
+            .any(|(from, to)| *from <= op.completed_at && *to >= op.invoked_at)
         {
             continue;
         }
         // A job's priority when it was taken is that of the last put or release before.
-        let key = match got {
+        let key = match delivered {
             None => None,
-            Some(job) => Some((priority_at(run, plan, *job, *at)?, plan.jobs[*job].facts.id)),
+            Some(job) => Some((
+                best_priority(run, partition, *job, *index)?,
+                partition.jobs[*job].params.id,
+            )),
         };
-        let better = there
+        let better = ready_now
             .values()
             .take_while(|ready| key.is_none_or(|key| ready.key < key))
-            .find(|ready| ready.to > op.heard && Some(ready.job) != *got);
+            .find(|ready| ready.to > op.completed_at && Some(ready.job) != *delivered);
         let Some(better) = better else { continue };
-        let waiting = plan.name(run, better.job);
-        let (invariant, words) = match got {
+        let waiting = partition.describe_job(run, better.job);
+        let (invariant, description) = match delivered {
             Some(job) => (
                 Invariant::I8,
                 format!(
                     "{} was delivered while {waiting} was ready and better",
-                    plan.name(run, *job)
+                    partition.describe_job(run, *job)
                 ),
             ),
             None => (
@@ -186,21 +194,27 @@ fn first_breach(
                 format!("nothing was ready in tube {name}, somebody was told, while {waiting} was"),
             ),
         };
-        let put = got.map(|job| plan.jobs[job].put);
-        let slice = slice::lines(run, [better.by, *at].into_iter().chain(put));
-        return Some(Finding::new(run, invariant, op.heard, words, slice));
+        let put = delivered.map(|job| partition.jobs[job].put);
+        let excerpt = display::format_ops(run, [better.ready_op, *index].into_iter().chain(put));
+        return Some(Finding::new(
+            run,
+            invariant,
+            op.completed_at,
+            description,
+            excerpt,
+        ));
     }
     None
 }
 
 /// The largest priority that a job can have had when operation `taken` took it.
-fn priority_at(run: &Run, plan: &Plan, job: usize, taken: usize) -> Option<u32> {
-    let taken = &run.ops[taken];
-    let best = plan.jobs[job]
+fn best_priority(run: &Run, partition: &Partition, job: usize, reserve: usize) -> Option<u32> {
+    let reserve = &run.ops[reserve];
+    let priorities = partition.jobs[job]
         .ops
         .iter()
         .map(|op| &run.ops[*op])
-        .filter(|op| op.from <= taken.heard)
+        .filter(|op| op.invoked_at <= reserve.completed_at)
         .filter_map(|op| match &op.call {
             Call::Put { priority, .. }
             | Call::Release { priority, .. }
@@ -208,5 +222,5 @@ fn priority_at(run: &Run, plan: &Plan, job: usize, taken: usize) -> Option<u32> 
             _ => None,
         });
     // The most urgent of them: only what beats that was surely better.
-    best.min()
+    priorities.min()
 }

@@ -15,10 +15,10 @@ mod reply;
 
 pub use body::Body;
 pub use call::Call;
-pub use reader::{BadLine, read, read_file};
+pub use reader::{ReadError, read, read_file};
 pub use record::{
-    Bounds, CloseSide, Demands, Errands, FinalJob, FinalState, Group, Header, NodeEvent, Record,
-    Stage, TubeCounts, VERSION,
+    ClosedBy, FaultStage, FinalJob, FinalState, GroupLayout, Header, NodeEvent, ProbeTubes, Record,
+    Requirements, TimeBounds, TubeCounts, VERSION,
 };
 pub use recorder::Recorder;
 pub use reply::{JobState, JobStats, Reply, TubeStats};

@@ -8,7 +8,7 @@ use super::Record;
 
 /// A line that is no record.
 #[derive(Debug, thiserror::Error)]
-pub enum BadLine {
+pub enum ReadError {
     /// It could not be read.
     #[error("line {line} cannot be read")]
     Io {
@@ -40,15 +40,15 @@ pub fn read_file(file: &Path) -> io::Result<Vec<Record>> {
 }
 
 /// Reads records one by one. Empty lines are skipped.
-pub fn read(input: impl BufRead) -> impl Iterator<Item = Result<Record, BadLine>> {
+pub fn read(input: impl BufRead) -> impl Iterator<Item = Result<Record, ReadError>> {
     (1..).zip(input.lines()).filter_map(|(line, text)| {
         let text = match text {
             Ok(text) => text,
-            Err(source) => return Some(Err(BadLine::Io { line, source })),
+            Err(source) => return Some(Err(ReadError::Io { line, source })),
         };
         if text.trim().is_empty() {
             return None;
         }
-        Some(serde_json::from_str(&text).map_err(|source| BadLine::Json { line, source }))
+        Some(serde_json::from_str(&text).map_err(|source| ReadError::Json { line, source }))
     })
 }

@@ -33,7 +33,7 @@ pub enum Record {
         /// Which.
         connection: u64,
         /// Whose doing it was.
-        by: CloseSide,
+        by: ClosedBy,
     },
     /// A question, stamped before its first byte was sent.
     Invoked {
@@ -75,7 +75,7 @@ pub enum Record {
         /// The nodes concerned.
         nodes: Vec<String>,
         /// Whether it begins or ends.
-        stage: Stage,
+        stage: FaultStage,
         /// Whether it was seen to have happened (the process is gone, packets were dropped …).
         effect: bool,
     },
@@ -142,17 +142,17 @@ pub struct Header {
     /// The workload's profile.
     pub profile: String,
     /// How exact time is.
-    pub bounds: Bounds,
+    pub bounds: TimeBounds,
     /// What makes the run worth anything.
-    pub demands: Demands,
+    pub demands: Requirements,
     /// Whether reads were allowed to be old (`reads = "local"`).
     pub local_reads: bool,
     /// The groups that share the tubes, by number; empty if there is one.
     #[serde(default)]
-    pub groups: Vec<Group>,
+    pub groups: Vec<GroupLayout>,
     /// Tubes for clients that do one thing all the time.
     #[serde(default)]
-    pub errands: Option<Errands>,
+    pub errands: Option<ProbeTubes>,
     /// The load on managed queues, if any.
     #[serde(default)]
     pub managed: Option<ManagedLoad>,
@@ -160,7 +160,7 @@ pub struct Header {
 
 /// Tubes beside those of the workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Errands {
+pub struct ProbeTubes {
     /// One client waits in all of these, long and alone.
     pub waited: Vec<TubeName>,
     /// Two wait in these while they are placed elsewhere.
@@ -171,7 +171,7 @@ pub struct Errands {
     pub kept: Vec<TubeName>,
 }
 
-impl Errands {
+impl ProbeTubes {
     /// All of them.
     pub fn tubes(&self) -> impl Iterator<Item = &TubeName> {
         let single = [&self.waited, &self.moving, &self.kept];
@@ -181,7 +181,7 @@ impl Errands {
 
 /// One group among several that share their tubes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Group {
+pub struct GroupLayout {
     /// Its nodes at the beginning.
     pub nodes: Vec<String>,
     /// Nodes that may join it.
@@ -192,7 +192,7 @@ pub struct Group {
 
 /// How exact time is. A sound queue on a busy machine must stay inside them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bounds {
+pub struct TimeBounds {
     /// How much too early something may happen, in milliseconds: drift and rounding, and where all
     /// nodes may start together also how slowly they told each other their wall clocks.
     pub early_ms: u64,
@@ -210,7 +210,7 @@ pub struct Bounds {
 
 /// What makes a run worth anything. Less than that is rejected, never passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Demands {
+pub struct Requirements {
     /// Acknowledged operations at least.
     pub acknowledged: u64,
     /// Faults at least that were seen to take effect.
@@ -222,7 +222,7 @@ pub struct Demands {
 /// Who closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum CloseSide {
+pub enum ClosedBy {
     /// The client, having heard every answer.
     Client,
     /// The client, having lost patience with an answer.
@@ -234,7 +234,7 @@ pub enum CloseSide {
 /// Whether a fault begins or ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Stage {
+pub enum FaultStage {
     /// From now on.
     Begin,
     /// Until now.
@@ -291,7 +291,12 @@ pub type TubeCounts = TubeStats;
 
 impl Header {
     /// Of clients who talk to real processes.
-    pub fn of_processes(instrument: &str, seed: u64, profile: &str, demands: Demands) -> Self {
+    pub fn for_processes(
+        instrument: &str,
+        seed: u64,
+        profile: &str,
+        demands: Requirements,
+    ) -> Self {
         Self {
             version: VERSION,
             instrument: instrument.to_owned(),
@@ -300,9 +305,9 @@ impl Header {
             profile: profile.to_owned(),
             // When all start together they take the time from wall clocks, as old as the messages that
             // brought them were slow: on a busy machine, a while.
-            bounds: Bounds {
+            bounds: TimeBounds {
                 early_ms: 1_000,
-                ..Bounds::default()
+                ..TimeBounds::default()
             },
             demands,
             local_reads: false,
@@ -313,7 +318,7 @@ impl Header {
     }
 }
 
-impl Default for Bounds {
+impl Default for TimeBounds {
     /// For real processes on a busy machine.
     fn default() -> Self {
         Self {
@@ -327,7 +332,7 @@ impl Default for Bounds {
 
 impl FinalState {
     /// Whether this id was asked for.
-    pub fn was_asked_for(&self, job: JobId) -> bool {
+    pub fn covers(&self, job: JobId) -> bool {
         let mut last = [self.up_to].into_iter().chain(self.others_up_to.clone());
         last.any(|last| last.group() == job.group() && job <= last)
     }

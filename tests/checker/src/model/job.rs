@@ -4,52 +4,52 @@ use super::{Rule, Rules};
 use crate::{
     Run,
     history::{JobState, JobStats, MILLI, Nanos, SECOND},
-    standstill::Standstills,
+    stalls::GroupStalls,
 };
 
 /// The session of a reserve that was never answered: it may hold a job without anybody knowing.
-pub(crate) const NOBODY_KNOWN: u64 = u64::MAX;
+pub(crate) const UNKNOWN_SESSION: u64 = u64::MAX;
 
 /// What never changes of a job.
 #[derive(Clone, Debug)]
-pub(crate) struct Facts {
+pub(crate) struct JobParams {
     pub(crate) id: u64,
     pub(crate) ttr: Nanos,
 }
 
 /// A moment that is known only within bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Window {
+pub(crate) struct TimeWindow {
     pub(crate) from: Nanos,
     pub(crate) to: Nanos,
     /// The same, whatever else was placed before.
-    pub(crate) alone: (Nanos, Nanos),
+    pub(crate) op_interval: (Nanos, Nanos),
 }
 
 /// A count that is known only within bounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Count {
-    least: u32,
-    most: u32,
+pub(crate) struct CountRange {
+    min: u32,
+    max: u32,
 }
 
-impl Count {
-    fn raise(&mut self, least: bool, most: bool) {
-        self.least += u32::from(least);
-        self.most += u32::from(most);
+impl CountRange {
+    fn increment(&mut self, raise_min: bool, raise_max: bool) {
+        self.min += u32::from(raise_min);
+        self.max += u32::from(raise_max);
     }
 
     /// Once seen it is known.
-    fn settle(&mut self, seen: u32, spare: u32) -> Option<u32> {
-        let beyond = seen.saturating_sub(self.most);
-        if seen < self.least || beyond > spare {
+    fn observe(&mut self, value: u32, excess_max: u32) -> Option<u32> {
+        let excess = value.saturating_sub(self.max);
+        if value < self.min || excess > excess_max {
             return None;
         }
         *self = Self {
-            least: seen,
-            most: seen,
+            min: value,
+            max: value,
         };
-        Some(beyond)
+        Some(excess)
     }
 }
 
@@ -59,11 +59,11 @@ pub(crate) struct Job {
     pub(crate) phase: Phase,
     pub(crate) priority: u32,
     delay: u32,
-    reserves: Count,
-    timeouts: Count,
+    reserves: CountRange,
+    timeouts: CountRange,
     releases: u32,
     buries: u32,
-    kicks: Count,
+    kicks: CountRange,
 }
 
 /// Where it is in its life. Bounds of time: not before `from`, not after `until`.
@@ -71,42 +71,51 @@ pub(crate) struct Job {
 pub(crate) enum Phase {
     Absent,
     Ready,
-    Delayed { from: Nanos, until: Nanos },
-    Held { by: u64, from: Nanos, until: Nanos },
-    Buried { place: u64 },
-    Gone,
+    Delayed {
+        from: Nanos,
+        until: Nanos,
+    },
+    Reserved {
+        holder: u64,
+        from: Nanos,
+        until: Nanos,
+    },
+    Buried {
+        burial_order: u64,
+    },
+    Deleted,
 }
 
 /// What a job can have become by itself, and not before when.
 #[derive(Clone, Debug)]
-pub(crate) struct Stand {
+pub(crate) struct PossibleState {
     pub(crate) job: Job,
     pub(crate) from: Nanos,
     /// Whether an unanswered reserve is needed for it.
-    pub(crate) ghost: bool,
+    pub(crate) uses_unseen_reserve: bool,
 }
 
 /// What the model knows of the whole run.
 #[derive(Clone, Debug)]
-pub(crate) struct World<'a> {
+pub(crate) struct ModelContext<'a> {
     run: &'a Run,
     pub(crate) rules: Rules,
     pub(crate) early: Nanos,
     late: Nanos,
-    standstill: Standstills<'a>,
+    stalls: GroupStalls<'a>,
     /// Since when a session may be over.
-    pub(crate) ends: &'a HashMap<u64, Nanos>,
+    pub(crate) alive_until: &'a HashMap<u64, Nanos>,
     /// Whether every bound is to be as narrow as the order found so far makes it. Else states that
     /// differ only by bounds are one, and counts of a job are not looked at.
     pub(crate) exact: bool,
 }
 
-impl<'a> World<'a> {
+impl<'a> ModelContext<'a> {
     pub(crate) fn new(
         rules: Rules,
         run: &'a Run,
-        standstill: Standstills<'a>,
-        ends: &'a HashMap<u64, Nanos>,
+        stalls: GroupStalls<'a>,
+        alive_until: &'a HashMap<u64, Nanos>,
         exact: bool,
     ) -> Self {
         let bounds = run.header.bounds;
@@ -115,30 +124,30 @@ impl<'a> World<'a> {
             rules,
             early: bounds.early_ms.saturating_mul(MILLI),
             late: bounds.late_ms.saturating_mul(MILLI),
-            standstill,
-            ends,
+            stalls,
+            alive_until,
             exact,
         }
     }
 
-    fn end_of(&self, session: u64) -> Nanos {
-        self.ends.get(&session).copied().unwrap_or(0)
+    fn earliest_end(&self, session: u64) -> Nanos {
+        self.alive_until.get(&session).copied().unwrap_or(0)
     }
 
     /// From when to when something is due that was set going for `time` within `window`.
-    fn due(&self, window: Window, time: Nanos) -> (Nanos, Nanos) {
+    fn expiry_bounds(&self, window: TimeWindow, duration: Nanos) -> (Nanos, Nanos) {
         let (from, to) = if self.exact {
             (window.from, window.to)
         } else {
-            window.alone
+            window.op_interval
         };
-        let from = from.saturating_add(time).saturating_sub(self.early);
-        (from, self.over(to.saturating_add(time)))
+        let from = from.saturating_add(duration).saturating_sub(self.early);
+        (from, self.latest_expiry(to.saturating_add(duration)))
     }
 
     /// When what is due at `moment` at the latest is surely over.
-    pub(super) fn over(&self, moment: Nanos) -> Nanos {
-        self.standstill.put_off(moment).saturating_add(self.late)
+    pub(super) fn latest_expiry(&self, deadline: Nanos) -> Nanos {
+        self.stalls.postpone(deadline).saturating_add(self.late)
     }
 }
 
@@ -147,202 +156,255 @@ impl Job {
         phase: Phase::Absent,
         priority: 0,
         delay: 0,
-        reserves: Count { least: 0, most: 0 },
-        timeouts: Count { least: 0, most: 0 },
+        reserves: CountRange { min: 0, max: 0 },
+        timeouts: CountRange { min: 0, max: 0 },
         releases: 0,
         buries: 0,
-        kicks: Count { least: 0, most: 0 },
+        kicks: CountRange { min: 0, max: 0 },
     };
 
     /// A new job.
-    pub(crate) fn put(priority: u32, delay: u32, window: Window, world: &World<'_>) -> Self {
+    pub(crate) fn put(
+        priority: u32,
+        delay: u32,
+        window: TimeWindow,
+        context: &ModelContext<'_>,
+    ) -> Self {
         let mut job = Self {
             priority,
             ..Self::ABSENT
         };
-        job.settle(delay, window, world);
+        job.enqueue(delay, window, context);
         job
     }
 
     /// Ready, or delayed.
-    fn settle(&mut self, delay: u32, window: Window, world: &World<'_>) {
+    fn enqueue(&mut self, delay: u32, window: TimeWindow, context: &ModelContext<'_>) {
         self.delay = delay;
         self.phase = if delay == 0 {
             Phase::Ready
         } else {
-            let (from, until) = world.due(window, Nanos::from(delay) * SECOND);
+            let (from, until) = context.expiry_bounds(window, Nanos::from(delay) * SECOND);
             Phase::Delayed { from, until }
         };
     }
 
     /// All that it can be within `window` without anybody doing anything to it. The likelier first.
     /// Whoever asks (`asks`) is there.
-    pub(crate) fn stands(
+    pub(crate) fn possible_states(
         &self,
-        facts: &Facts,
-        window: Window,
-        ghosts: bool,
-        asks: Option<u64>,
-        world: &World<'_>,
-    ) -> Vec<Stand> {
-        let mut stands = Vec::with_capacity(2);
-        let mut stand = |job: Job, from: Nanos| {
-            stands.push(Stand {
+        params: &JobParams,
+        window: TimeWindow,
+        has_unseen_reserve: bool,
+        requester: Option<u64>,
+        context: &ModelContext<'_>,
+    ) -> Vec<PossibleState> {
+        let mut states = Vec::with_capacity(2);
+        let mut candidate = |job: Job, from: Nanos| {
+            states.push(PossibleState {
                 job,
                 from: from.max(window.from),
-                ghost: false,
+                uses_unseen_reserve: false,
             });
         };
         match self.phase {
             Phase::Delayed { from, until } => {
-                if window.from <= until || !world.rules.have(Rule::DelayLate) {
-                    stand(self.clone(), window.from);
+                if window.from <= until || !context.rules.contains(Rule::DelayNotLate) {
+                    candidate(self.clone(), window.from);
                 }
-                if window.to >= from || !world.rules.have(Rule::DelayEarly) {
+                if window.to >= from || !context.rules.contains(Rule::DelayNotEarly) {
                     let job = Self {
                         phase: Phase::Ready,
                         ..self.clone()
                     };
-                    stand(job, from);
+                    candidate(job, from);
                 }
             }
-            Phase::Held { by, from, until } => {
-                if window.from <= until || !world.rules.have(Rule::HoldLate) {
-                    stand(self.clone(), window.from);
+            Phase::Reserved {
+                holder,
+                from,
+                until,
+            } => {
+                if window.from <= until || !context.rules.contains(Rule::TtrNotLate) {
+                    candidate(self.clone(), window.from);
                 }
                 let from = match (
-                    world.rules.have(Rule::HoldEarly),
-                    world.rules.have(Rule::Hold),
+                    context.rules.contains(Rule::TtrNotEarly),
+                    context.rules.contains(Rule::ReservationLasts),
                 ) {
                     (true, true) => from,
-                    (false, true) => from.saturating_sub(facts.ttr / 2),
+                    (false, true) => from.saturating_sub(params.ttr / 2),
                     (_, false) => 0,
                 };
-                let leaves = if asks == Some(by) {
+                let session_end = if requester == Some(holder) {
                     Nanos::MAX
                 } else {
-                    world.end_of(by)
+                    context.earliest_end(holder)
                 };
-                let (expired, left) = (window.to >= from, window.to >= leaves);
-                if expired || left {
+                let (may_have_expired, may_have_ended) =
+                    (window.to >= from, window.to >= session_end);
+                if may_have_expired || may_have_ended {
                     let mut job = self.clone();
                     job.phase = Phase::Ready;
-                    job.timeouts
-                        .raise(!left && world.exact, expired && world.exact);
-                    stand(job, if left { leaves.min(from) } else { from });
+                    job.timeouts.increment(
+                        !may_have_ended && context.exact,
+                        may_have_expired && context.exact,
+                    );
+                    candidate(
+                        job,
+                        if may_have_ended {
+                            session_end.min(from)
+                        } else {
+                            from
+                        },
+                    );
                 }
             }
-            _ => stand(self.clone(), window.from),
+            _ => candidate(self.clone(), window.from),
         }
-        if !world.rules.have(Rule::Ended) && self.phase == Phase::Gone {
+        if !context.rules.contains(Rule::StaysDeleted) && self.phase == Phase::Deleted {
             let job = Self {
                 phase: Phase::Ready,
                 ..self.clone()
             };
-            stand(job, window.from);
+            candidate(job, window.from);
         }
-        if !world.rules.have(Rule::Kept) && self.phase != Phase::Absent {
+        if !context.rules.contains(Rule::NoLoss) && self.phase != Phase::Absent {
             let job = Self {
-                phase: Phase::Gone,
+                phase: Phase::Deleted,
                 ..self.clone()
             };
-            stand(job, window.from);
+            candidate(job, window.from);
         }
-        if ghosts && let Some(ready) = stands.iter().find(|stand| stand.job.phase == Phase::Ready) {
+        if has_unseen_reserve
+            && let Some(ready) = states
+                .iter()
+                .find(|candidate| candidate.job.phase == Phase::Ready)
+        {
             // It may have begun long before anybody could notice.
-            let within = Window {
+            let reserve_window = TimeWindow {
                 from: 0,
                 to: window.to,
-                alone: (0, Nanos::MAX),
+                op_interval: (0, Nanos::MAX),
             };
             let mut job = ready.job.clone();
-            job.hold(NOBODY_KNOWN, facts, within, world);
+            job.reserve(UNKNOWN_SESSION, params, reserve_window, context);
             let from = ready.from;
-            stands.push(Stand {
+            states.push(PossibleState {
                 job,
                 from,
-                ghost: true,
+                uses_unseen_reserve: true,
             });
         }
-        stands
+        states
     }
 
     /// Whether it is ready at `now` whatever happened by itself.
-    pub(crate) fn is_surely_ready(&self, now: Nanos, world: &World<'_>) -> bool {
+    pub(crate) fn is_certainly_ready(&self, now: Nanos, context: &ModelContext<'_>) -> bool {
         match self.phase {
             Phase::Ready => true,
-            Phase::Delayed { until, .. } => until < now && world.rules.have(Rule::DelayLate),
-            Phase::Held { until, .. } => until < now && world.rules.have(Rule::HoldLate),
+            Phase::Delayed { until, .. } => {
+                until < now && context.rules.contains(Rule::DelayNotLate)
+            }
+            Phase::Reserved { until, .. } => {
+                until < now && context.rules.contains(Rule::TtrNotLate)
+            }
             _ => false,
         }
     }
 
     /// When it is ready at the latest, if that is only a matter of time.
-    pub(crate) fn due(&self) -> Option<Nanos> {
+    pub(crate) fn latest_ready_time(&self) -> Option<Nanos> {
         match self.phase {
-            Phase::Delayed { until, .. } | Phase::Held { until, .. } => Some(until),
+            Phase::Delayed { until, .. } | Phase::Reserved { until, .. } => Some(until),
             _ => None,
         }
     }
 
     /// What it is once its time is surely over.
-    pub(crate) fn matured(&self, world: &World<'_>) -> Self {
+    pub(crate) fn after_expiry(&self, context: &ModelContext<'_>) -> Self {
         let mut job = self.clone();
-        if let Phase::Held { by, until, .. } = self.phase {
-            job.timeouts
-                .raise(until < world.end_of(by) && world.exact, world.exact);
+        if let Phase::Reserved { holder, until, .. } = self.phase {
+            job.timeouts.increment(
+                until < context.earliest_end(holder) && context.exact,
+                context.exact,
+            );
         }
         job.phase = Phase::Ready;
         job
     }
 
     /// A hold begins.
-    pub(crate) fn hold(&mut self, by: u64, facts: &Facts, window: Window, world: &World<'_>) {
-        let (from, until) = world.due(window, facts.ttr);
-        self.phase = Phase::Held { by, from, until };
+    pub(crate) fn reserve(
+        &mut self,
+        holder: u64,
+        params: &JobParams,
+        window: TimeWindow,
+        context: &ModelContext<'_>,
+    ) {
+        let (from, until) = context.expiry_bounds(window, params.ttr);
+        self.phase = Phase::Reserved {
+            holder,
+            from,
+            until,
+        };
         // Of whom nobody knows, the cluster may know that nobody was told: then it doesn't count.
-        let counts = by != NOBODY_KNOWN;
-        self.reserves.raise(counts && world.exact, world.exact);
+        let is_counted = holder != UNKNOWN_SESSION;
+        self.reserves
+            .increment(is_counted && context.exact, context.exact);
     }
 
     /// Whether `session` may take over the reservation of a failed node.
     pub(crate) fn may_be_taken_over(
         &self,
         session: u64,
-        window: Window,
-        world: &World<'_>,
+        window: TimeWindow,
+        context: &ModelContext<'_>,
     ) -> bool {
-        matches!(self.phase, Phase::Held { by, .. }
-            if by != session && world.run.may_take_over(by, session, window.from, window.to))
+        matches!(self.phase, Phase::Reserved { holder, .. }
+            if holder != session && context.run.may_take_over(holder, session, window.from, window.to))
     }
 
     /// Whether `session` may settle it.
-    pub(crate) fn is_held_by(&self, session: u64, window: Window, world: &World<'_>) -> bool {
-        let rules = world.rules;
+    pub(crate) fn may_be_settled_by(
+        &self,
+        session: u64,
+        window: TimeWindow,
+        context: &ModelContext<'_>,
+    ) -> bool {
+        let rules = context.rules;
         match self.phase {
-            _ if self.may_be_taken_over(session, window, world) => true,
-            Phase::Held { by, .. } => {
-                by == session || !rules.have(Rule::SingleHold) || !rules.have(Rule::Outdated)
+            _ if self.may_be_taken_over(session, window, context) => true,
+            Phase::Reserved { holder, .. } => {
+                holder == session
+                    || !rules.contains(Rule::SingleReservation)
+                    || !rules.contains(Rule::HolderOnly)
             }
-            Phase::Absent | Phase::Gone => false,
-            _ => !rules.have(Rule::Outdated),
+            Phase::Absent | Phase::Deleted => false,
+            _ => !rules.contains(Rule::HolderOnly),
         }
     }
 
-    pub(crate) fn release(&mut self, priority: u32, delay: u32, window: Window, world: &World<'_>) {
+    pub(crate) fn release(
+        &mut self,
+        priority: u32,
+        delay: u32,
+        window: TimeWindow,
+        context: &ModelContext<'_>,
+    ) {
         self.priority = priority;
         self.releases += 1;
-        self.settle(delay, window, world);
+        self.enqueue(delay, window, context);
     }
 
-    pub(crate) fn bury(&mut self, priority: u32, place: u64) {
+    pub(crate) fn bury(&mut self, priority: u32, burial_order: u64) {
         self.priority = priority;
         self.buries += 1;
-        self.phase = Phase::Buried { place };
+        self.phase = Phase::Buried { burial_order };
     }
 
     pub(crate) fn kick(&mut self) {
-        self.kicks.raise(true, true);
+        self.kicks.increment(true, true);
         self.phase = Phase::Ready;
     }
 
@@ -350,37 +412,47 @@ impl Job {
     pub(crate) fn maybe_kick(&mut self) {
         if let Phase::Delayed { from, .. } = &mut self.phase {
             *from = 0;
-            self.kicks.raise(false, true);
+            self.kicks.increment(false, true);
         }
     }
 
     /// Starts the hold's time again.
-    pub(crate) fn touch(&mut self, by: u64, facts: &Facts, window: Window, world: &World<'_>) {
-        let (from, until) = world.due(window, facts.ttr);
-        self.phase = Phase::Held { by, from, until };
+    pub(crate) fn touch(
+        &mut self,
+        holder: u64,
+        params: &JobParams,
+        window: TimeWindow,
+        context: &ModelContext<'_>,
+    ) {
+        let (from, until) = context.expiry_bounds(window, params.ttr);
+        self.phase = Phase::Reserved {
+            holder,
+            from,
+            until,
+        };
     }
 
     /// For telling states apart: the places of buried jobs are told apart by their order.
-    pub(crate) fn without_place(&self) -> Self {
+    pub(crate) fn without_burial_order(&self) -> Self {
         let mut job = self.clone();
-        if let Phase::Buried { place } = &mut job.phase {
-            *place = 0;
+        if let Phase::Buried { burial_order } = &mut job.phase {
+            *burial_order = 0;
         }
         job
     }
 
     /// Whether `seen` tells of this job; what was uncertain is known then. The number of unanswered
     /// reserves, of `spare`, that must have taken it unseen.
-    pub(crate) fn shows(
+    pub(crate) fn observe_stats(
         &mut self,
-        seen: &JobStats,
-        window: Window,
-        spare: u32,
-        world: &World<'_>,
+        stats: &JobStats,
+        window: TimeWindow,
+        spare_reserves: u32,
+        context: &ModelContext<'_>,
     ) -> Option<u32> {
-        let rules = world.rules;
-        let (state, least, most) = match self.phase {
-            Phase::Absent | Phase::Gone => return None,
+        let rules = context.rules;
+        let (state, time_left_min, time_left_max) = match self.phase {
+            Phase::Absent | Phase::Deleted => return None,
             Phase::Ready => (JobState::Ready, 0, 0),
             Phase::Buried { .. } => (JobState::Buried, 0, 0),
             Phase::Delayed { from, until } => (
@@ -388,41 +460,46 @@ impl Job {
                 from.saturating_sub(window.to),
                 until.saturating_sub(window.from),
             ),
-            Phase::Held { by, from, until } => (
+            Phase::Reserved {
+                holder,
+                from,
+                until,
+            } => (
                 JobState::Reserved,
                 // An orphaned reservation ends with its grace period.
-                match world.run.may_be_orphaned(by, window.from, window.to) {
+                match context.run.may_be_orphaned(holder, window.from, window.to) {
                     true => 0,
                     false => from.saturating_sub(window.to),
                 },
                 until.saturating_sub(window.from),
             ),
         };
-        if state != seen.state || self.priority != seen.priority.0 || self.delay != seen.delay.0 {
-            return None;
-        }
-        let left = seen.time_left.saturating_mul(SECOND);
-        let (early, late) = match state {
-            JobState::Delayed => (Rule::DelayEarly, Rule::DelayLate),
-            _ => (Rule::HoldEarly, Rule::HoldLate),
-        };
-        if (left > most && rules.have(late))
-            || (left.saturating_add(SECOND) < least && rules.have(early))
+        if state != stats.state || self.priority != stats.priority.0 || self.delay != stats.delay.0
         {
             return None;
         }
-        if !rules.have(Rule::Counters) {
+        let time_left = stats.time_left.saturating_mul(SECOND);
+        let (early, late) = match state {
+            JobState::Delayed => (Rule::DelayNotEarly, Rule::DelayNotLate),
+            _ => (Rule::TtrNotEarly, Rule::TtrNotLate),
+        };
+        if (time_left > time_left_max && rules.contains(late))
+            || (time_left.saturating_add(SECOND) < time_left_min && rules.contains(early))
+        {
+            return None;
+        }
+        if !rules.contains(Rule::JobCounters) {
             return Some(0);
         }
-        if self.releases != seen.releases || self.buries != seen.buries {
+        if self.releases != stats.releases || self.buries != stats.buries {
             return None;
         }
         // What nobody was told of may be taken back, and counts for nothing then.
-        let told = self.reserves.least;
-        let ghosts = self.reserves.settle(seen.reserves, spare)?;
-        self.reserves.least = told;
-        self.timeouts.settle(seen.timeouts, ghosts)?;
-        self.kicks.settle(seen.kicks, 0)?;
-        Some(ghosts)
+        let reserves_min = self.reserves.min;
+        let unseen_reserves = self.reserves.observe(stats.reserves, spare_reserves)?;
+        self.reserves.min = reserves_min;
+        self.timeouts.observe(stats.timeouts, unseen_reserves)?;
+        self.kicks.observe(stats.kicks, 0)?;
+        Some(unseen_reserves)
     }
 }

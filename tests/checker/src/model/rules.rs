@@ -5,104 +5,106 @@ use crate::Invariant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// Looks are of the present.
-    Reads,
+    FreshReads,
     /// What `stats-job` counts is what happened.
-    Counters,
+    JobCounters,
     /// Only the holder settles a job.
-    Outdated,
+    HolderOnly,
     /// A hold lasts its TTR; dropped, half of it will do.
-    HoldEarly,
+    TtrNotEarly,
     /// A hold does not last longer than its TTR.
-    HoldLate,
+    TtrNotLate,
     /// A delay is waited for.
-    DelayEarly,
+    DelayNotEarly,
     /// A delay ends.
-    DelayLate,
+    DelayNotLate,
     /// A held job is not given to anybody else.
-    SingleHold,
+    SingleReservation,
     /// A hold lasts at all.
-    Hold,
+    ReservationLasts,
     /// Refusals are of the present.
-    Refusals,
+    FreshNotFound,
     /// What is gone stays away.
-    Ended,
+    StaysDeleted,
     /// What is there stays there.
-    Kept,
+    NoLoss,
     /// The first by (priority, id) is delivered.
-    Order,
+    DeliveryOrder,
     /// `TIMED_OUT` means that nothing is ready.
-    Emptiness,
+    EmptyOnTimeout,
     /// `peek-ready` and the like show the first.
-    Heads,
+    PeekOrder,
     /// A paused tube delivers nothing.
     Pauses,
     /// `stats-tube` counts what is there.
-    Counts,
+    TubeCounters,
 }
 
 impl Rule {
     /// For one job, in the order in which they are dropped.
-    pub(crate) const OF_A_JOB: [Self; 12] = [
-        Self::Counters,
-        Self::DelayEarly,
-        Self::DelayLate,
-        Self::HoldEarly,
-        Self::HoldLate,
-        Self::Reads,
-        Self::Outdated,
-        Self::SingleHold,
-        Self::Hold,
-        Self::Refusals,
-        Self::Ended,
-        Self::Kept,
+    pub(crate) const JOB_RULES: [Self; 12] = [
+        Self::JobCounters,
+        Self::DelayNotEarly,
+        Self::DelayNotLate,
+        Self::TtrNotEarly,
+        Self::TtrNotLate,
+        Self::FreshReads,
+        Self::HolderOnly,
+        Self::SingleReservation,
+        Self::ReservationLasts,
+        Self::FreshNotFound,
+        Self::StaysDeleted,
+        Self::NoLoss,
     ];
 
     /// For a tube whose jobs are sound one by one.
-    pub(crate) const OF_A_TUBE: [Self; 5] = [
-        Self::Heads,
-        Self::Counts,
-        Self::Emptiness,
-        Self::Order,
+    pub(crate) const TUBE_RULES: [Self; 5] = [
+        Self::PeekOrder,
+        Self::TubeCounters,
+        Self::EmptyOnTimeout,
+        Self::DeliveryOrder,
         Self::Pauses,
     ];
 
     /// What is broken if this rule is.
     pub(crate) fn invariant(self) -> Invariant {
         match self {
-            Self::Reads | Self::Refusals | Self::Heads | Self::Emptiness => Invariant::I17,
-            Self::Counters | Self::Counts => Invariant::I10,
-            Self::Outdated => Invariant::I4,
-            Self::HoldEarly | Self::HoldLate | Self::Hold => Invariant::I5,
-            Self::DelayEarly | Self::DelayLate => Invariant::I9,
-            Self::SingleHold => Invariant::I3,
-            Self::Ended => Invariant::I2,
-            Self::Kept => Invariant::I1,
-            Self::Order | Self::Pauses => Invariant::I8,
+            Self::FreshReads | Self::FreshNotFound | Self::PeekOrder | Self::EmptyOnTimeout => {
+                Invariant::I17
+            }
+            Self::JobCounters | Self::TubeCounters => Invariant::I10,
+            Self::HolderOnly => Invariant::I4,
+            Self::TtrNotEarly | Self::TtrNotLate | Self::ReservationLasts => Invariant::I5,
+            Self::DelayNotEarly | Self::DelayNotLate => Invariant::I9,
+            Self::SingleReservation => Invariant::I3,
+            Self::StaysDeleted => Invariant::I2,
+            Self::NoLoss => Invariant::I1,
+            Self::DeliveryOrder | Self::Pauses => Invariant::I8,
         }
     }
 
     /// What happened then, in words.
-    pub(crate) fn breach(self) -> &'static str {
+    pub(crate) fn violation_text(self) -> &'static str {
         match self {
-            Self::Reads => "an answer shows a state that was over, or never was",
-            Self::Counters => "stats-job counts something else than what happened",
-            Self::Outdated => "somebody changed it who no longer held it",
-            Self::HoldEarly => "its hold ended before the TTR had run out",
-            Self::HoldLate => "its hold outlived the TTR",
-            Self::DelayEarly => "it matured before its delay was over",
-            Self::DelayLate => "it was still delayed after its delay was over",
-            Self::Hold => {
+            Self::FreshReads => "an answer shows a state that was over, or never was",
+            Self::JobCounters => "stats-job counts something else than what happened",
+            Self::HolderOnly => "somebody changed it who no longer held it",
+            Self::TtrNotEarly => "its hold ended before the TTR had run out",
+            Self::TtrNotLate => "its hold outlived the TTR",
+            Self::DelayNotEarly => "it matured before its delay was over",
+            Self::DelayNotLate => "it was still delayed after its delay was over",
+            Self::ReservationLasts => {
                 "its hold ended although its holder was alive and the TTR had not run out"
             }
-            Self::Refusals => "somebody was refused what a job in that state allows",
-            Self::SingleHold => "two held it at the same time",
-            Self::Ended => "it came back after it had been deleted",
-            Self::Kept => "it is gone, and nobody deleted it",
-            Self::Order => "a worse job was delivered while a better one was ready",
-            Self::Emptiness => "somebody was told that nothing is ready while something was",
-            Self::Heads => "a peek shows a job that was not the first",
+            Self::FreshNotFound => "somebody was refused what a job in that state allows",
+            Self::SingleReservation => "two held it at the same time",
+            Self::StaysDeleted => "it came back after it had been deleted",
+            Self::NoLoss => "it is gone, and nobody deleted it",
+            Self::DeliveryOrder => "a worse job was delivered while a better one was ready",
+            Self::EmptyOnTimeout => "somebody was told that nothing is ready while something was",
+            Self::PeekOrder => "a peek shows a job that was not the first",
             Self::Pauses => "a paused tube delivered",
-            Self::Counts => "stats-tube counts something else than what is there",
+            Self::TubeCounters => "stats-tube counts something else than what is there",
         }
     }
 }
@@ -121,7 +123,7 @@ impl Rules {
     }
 
     /// Whether a rule is in force.
-    pub(crate) fn have(self, rule: Rule) -> bool {
+    pub(crate) fn contains(self, rule: Rule) -> bool {
         self.0 & (1 << rule as u32) != 0
     }
 }

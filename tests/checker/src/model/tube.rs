@@ -5,8 +5,8 @@ use std::{
 };
 
 use super::{
-    Act, Facts, Job, Phase, Rule, Window,
-    job::{Stand, World},
+    Job, JobParams, ModelOp, Phase, Rule, TimeWindow,
+    job::{ModelContext, PossibleState},
 };
 use crate::history::{Nanos, SECOND};
 
@@ -14,16 +14,16 @@ use crate::history::{Nanos, SECOND};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Change {
     pub(super) jobs: Vec<(usize, Job)>,
-    pub(super) ghosts: u32,
+    pub(super) unseen_reserves_used: u32,
     pub(super) pause: Option<Pause>,
-    pub(super) places: u64,
-    pub(super) kicked: Kicked,
+    pub(super) next_burial_order: u64,
+    pub(super) last_kick: LastKick,
 }
 
 /// Jobs of the kick that was placed last, and when that was at the latest. Each is offered to those
 /// who wait before the next is kicked, so that a wait may get the first of them and not the best.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Kicked {
+pub(super) struct LastKick {
     pub(super) jobs: Vec<usize>,
     pub(super) until: Nanos,
 }
@@ -31,9 +31,9 @@ pub(super) struct Kicked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub(super) struct Pause {
     /// Surely paused before.
-    from: Nanos,
+    earliest_end: Nanos,
     /// Perhaps paused until.
-    until: Nanos,
+    latest_end: Nanos,
 }
 
 impl Change {
@@ -50,78 +50,78 @@ pub(crate) struct Undo(Change);
 /// A tube, or a part of it that holds a single job.
 #[derive(Clone, Debug)]
 pub(crate) struct Tube<'a> {
-    pub(super) world: World<'a>,
-    pub(super) facts: &'a [Facts],
+    pub(super) context: ModelContext<'a>,
+    pub(super) params: &'a [JobParams],
     /// Moments of unanswered reserves that may have taken something here, ascending.
-    pub(super) ghosts: &'a [Nanos],
+    pub(super) unseen_reserves: &'a [Nanos],
     /// Moments of puts whose jobs nobody ever saw, ascending.
-    pub(super) strangers: &'a [Nanos],
+    pub(super) unseen_puts: &'a [Nanos],
     /// Whether order among jobs is of no interest.
-    pub(super) partial: bool,
+    pub(super) is_single_job: bool,
     /// How many jobs the tube has, those that are not in here included.
-    pub(super) among: usize,
+    pub(super) tube_job_count: usize,
     pub(super) jobs: Vec<Job>,
     pub(super) ready: BTreeSet<(u32, u64, usize)>,
-    pub(super) due: BTreeSet<(Nanos, usize)>,
+    pub(super) timers: BTreeSet<(Nanos, usize)>,
     pub(super) buried: BTreeSet<(u64, usize)>,
     pub(super) delayed: BTreeSet<usize>,
-    pub(super) held: BTreeSet<usize>,
-    pub(super) ghosts_used: u32,
+    pub(super) reserved: BTreeSet<usize>,
+    pub(super) unseen_reserves_used: u32,
     pub(super) pause: Pause,
-    pub(super) places: u64,
-    pub(super) kicked: Kicked,
+    pub(super) next_burial_order: u64,
+    pub(super) last_kick: LastKick,
     pub(super) hash: u128,
 }
 
-pub(super) type Options = Result<Vec<Change>, Vec<usize>>;
+pub(super) type Outcomes = Result<Vec<Change>, Vec<usize>>;
 
 impl<'a> Tube<'a> {
     pub(crate) fn new(
-        world: World<'a>,
-        facts: &'a [Facts],
-        ghosts: &'a [Nanos],
-        strangers: &'a [Nanos],
-        partial: bool,
-        among: usize,
+        context: ModelContext<'a>,
+        params: &'a [JobParams],
+        unseen_reserves: &'a [Nanos],
+        unseen_puts: &'a [Nanos],
+        is_single_job: bool,
+        tube_job_count: usize,
     ) -> Self {
         Self {
-            world,
-            facts,
-            ghosts,
-            strangers,
-            partial,
-            among,
-            jobs: vec![Job::ABSENT; facts.len()],
+            context,
+            params,
+            unseen_reserves,
+            unseen_puts,
+            is_single_job,
+            tube_job_count,
+            jobs: vec![Job::ABSENT; params.len()],
             ready: BTreeSet::new(),
-            due: BTreeSet::new(),
+            timers: BTreeSet::new(),
             buried: BTreeSet::new(),
             delayed: BTreeSet::new(),
-            held: BTreeSet::new(),
-            ghosts_used: 0,
+            reserved: BTreeSet::new(),
+            unseen_reserves_used: 0,
             pause: Pause::default(),
-            places: 0,
-            kicked: Kicked::default(),
+            next_burial_order: 0,
+            last_kick: LastKick::default(),
             hash: 0,
         }
     }
 
     /// Tells this state from any other.
     pub(crate) fn hash(&self) -> u128 {
-        let rest = hash_of(&(self.ghosts_used, self.pause, &self.kicked));
-        self.hash ^ rest
+        let other_fields = hash_of(&(self.unseen_reserves_used, self.pause, &self.last_kick));
+        self.hash ^ other_fields
     }
 
     /// What time alone has done by `now`, whatever else happened.
-    pub(crate) fn matured(&self, now: Nanos) -> Change {
+    pub(crate) fn expired_timers(&self, now: Nanos) -> Change {
         let mut change = self.unchanged();
-        change.kicked.clone_from(&self.kicked);
-        for (due, job) in &self.due {
+        change.last_kick.clone_from(&self.last_kick);
+        for (due, job) in &self.timers {
             if *due >= now {
                 break;
             }
             let before = &self.jobs[*job];
-            if before.is_surely_ready(now, &self.world) {
-                change.jobs.push((*job, before.matured(&self.world)));
+            if before.is_certainly_ready(now, &self.context) {
+                change.jobs.push((*job, before.after_expiry(&self.context)));
             }
         }
         change
@@ -130,77 +130,81 @@ impl<'a> Tube<'a> {
     pub(crate) fn apply(&mut self, change: &Change) -> Undo {
         let mut undo = Change {
             jobs: Vec::with_capacity(change.jobs.len()),
-            ghosts: self.ghosts_used,
+            unseen_reserves_used: self.unseen_reserves_used,
             pause: Some(self.pause),
-            places: self.places,
-            kicked: std::mem::replace(&mut self.kicked, change.kicked.clone()),
+            next_burial_order: self.next_burial_order,
+            last_kick: std::mem::replace(&mut self.last_kick, change.last_kick.clone()),
         };
         for (job, after) in &change.jobs {
-            undo.jobs.push((*job, self.set(*job, after.clone())));
+            undo.jobs.push((*job, self.set_job(*job, after.clone())));
         }
-        self.ghosts_used = change.ghosts;
-        self.places = change.places;
+        self.unseen_reserves_used = change.unseen_reserves_used;
+        self.next_burial_order = change.next_burial_order;
         if let Some(pause) = change.pause {
             self.pause = pause;
         }
         Undo(undo)
     }
 
-    pub(crate) fn take_back(&mut self, undo: Undo) {
+    pub(crate) fn undo(&mut self, undo: Undo) {
         for (job, before) in undo.0.jobs.into_iter().rev() {
-            self.set(job, before);
+            self.set_job(job, before);
         }
-        self.ghosts_used = undo.0.ghosts;
-        self.places = undo.0.places;
-        self.kicked = undo.0.kicked;
+        self.unseen_reserves_used = undo.0.unseen_reserves_used;
+        self.next_burial_order = undo.0.next_burial_order;
+        self.last_kick = undo.0.last_kick;
         if let Some(pause) = undo.0.pause {
             self.pause = pause;
         }
     }
 
-    fn set(&mut self, at: usize, after: Job) -> Job {
-        let before = std::mem::replace(&mut self.jobs[at], after);
-        for (job, entering) in [(&before, false), (&self.jobs[at], true)] {
-            if let Some(due) = job.due() {
-                turn(&mut self.due, (due, at), entering);
+    fn set_job(&mut self, index: usize, after: Job) -> Job {
+        let before = std::mem::replace(&mut self.jobs[index], after);
+        for (job, is_insert) in [(&before, false), (&self.jobs[index], true)] {
+            if let Some(due) = job.latest_ready_time() {
+                insert_or_remove(&mut self.timers, (due, index), is_insert);
             }
             match job.phase {
-                Phase::Ready => turn(
+                Phase::Ready => insert_or_remove(
                     &mut self.ready,
-                    (job.priority, self.facts[at].id, at),
-                    entering,
+                    (job.priority, self.params[index].id, index),
+                    is_insert,
                 ),
-                Phase::Buried { place } => {
+                Phase::Buried { burial_order } => {
                     // Who lies beside whom says in which order they lie.
-                    let key = (place, at);
-                    let before = self.buried.range(..key).next_back().map(|(_, at)| *at);
+                    let key = (burial_order, index);
+                    let before = self
+                        .buried
+                        .range(..key)
+                        .next_back()
+                        .map(|(_, index)| *index);
                     let after = (Bound::Excluded(key), Bound::Unbounded);
-                    let after = self.buried.range(after).next().map(|(_, at)| *at);
-                    for pair in [(before, after), (before, Some(at)), (Some(at), after)] {
+                    let after = self.buried.range(after).next().map(|(_, index)| *index);
+                    for pair in [(before, after), (before, Some(index)), (Some(index), after)] {
                         self.hash ^= hash_of(&pair);
                     }
-                    turn(&mut self.buried, key, entering);
+                    insert_or_remove(&mut self.buried, key, is_insert);
                 }
-                Phase::Delayed { .. } => turn(&mut self.delayed, at, entering),
-                Phase::Held { .. } => turn(&mut self.held, at, entering),
-                Phase::Absent | Phase::Gone => {}
+                Phase::Delayed { .. } => insert_or_remove(&mut self.delayed, index, is_insert),
+                Phase::Reserved { .. } => insert_or_remove(&mut self.reserved, index, is_insert),
+                Phase::Absent | Phase::Deleted => {}
             }
             if *job != Job::ABSENT {
-                self.hash ^= hash_of(&(at, job.without_place()));
+                self.hash ^= hash_of(&(index, job.without_burial_order()));
             }
         }
         before
     }
 
     /// All ways in which `act` can happen within `window`; else the jobs that stand against it.
-    pub(crate) fn options(&self, act: &Act, window: Window) -> Options {
-        if (!self.world.rules.have(Rule::Reads) && act.is_read())
-            || (!self.world.rules.have(Rule::Refusals) && act.is_refusal())
+    pub(crate) fn outcomes(&self, op: &ModelOp, window: TimeWindow) -> Outcomes {
+        if (!self.context.rules.contains(Rule::FreshReads) && op.is_read())
+            || (!self.context.rules.contains(Rule::FreshNotFound) && op.is_not_found())
         {
             return Ok(vec![self.unchanged()]);
         }
-        match act {
-            Act::Put {
+        match op {
+            ModelOp::Put {
                 job,
                 priority,
                 delay,
@@ -208,278 +212,341 @@ impl<'a> Tube<'a> {
                 if self.jobs[*job].phase != Phase::Absent {
                     return Err(vec![*job]);
                 }
-                let put = Job::put(*priority, *delay, window, &self.world);
-                Ok(vec![self.one(*job, put, 0)])
+                let put = Job::put(*priority, *delay, window, &self.context);
+                Ok(vec![self.change_job(*job, put, 0)])
             }
-            Act::Take { job, by, in_turn } => self.take(*job, *by, *in_turn, window),
-            Act::NotTaken { job } => self.each(*job, window, |job| {
-                matches!(job.phase, Phase::Held { .. } | Phase::Absent | Phase::Gone).then_some(0)
-            }),
-            Act::Delete {
+            ModelOp::Reserve {
                 job,
-                by,
-                done: true,
-            } => self.each_from(*job, Some(*by), window, |job, _| {
-                let free = !matches!(job.phase, Phase::Held { .. } | Phase::Absent | Phase::Gone);
-                let may = free || job.is_held_by(*by, window, &self.world);
-                job.phase = Phase::Gone;
-                may.then_some(0)
+                session,
+                in_order,
+            } => self.reserve(*job, *session, *in_order, window),
+            ModelOp::ReserveJobNotFound { job } => self.map_states(*job, window, |job| {
+                matches!(
+                    job.phase,
+                    Phase::Reserved { .. } | Phase::Absent | Phase::Deleted
+                )
+                .then_some(0)
             }),
-            Act::Delete {
+            ModelOp::Delete {
                 job,
-                by,
-                done: false,
-            } => self.each_from(*job, Some(*by), window, |job, _| {
-                let gone = matches!(job.phase, Phase::Absent | Phase::Gone);
-                (gone || Self::is_anothers(job, *by)).then_some(0)
+                session,
+                succeeded: true,
+            } => self.map_states_for(*job, Some(*session), window, |job, _| {
+                let free = !matches!(
+                    job.phase,
+                    Phase::Reserved { .. } | Phase::Absent | Phase::Deleted
+                );
+                let is_allowed = free || job.may_be_settled_by(*session, window, &self.context);
+                job.phase = Phase::Deleted;
+                is_allowed.then_some(0)
             }),
-            Act::Release {
+            ModelOp::Delete {
                 job,
-                by,
+                session,
+                succeeded: false,
+            } => self.map_states_for(*job, Some(*session), window, |job, _| {
+                let is_missing = matches!(job.phase, Phase::Absent | Phase::Deleted);
+                (is_missing || Self::is_reserved_by_other(job, *session)).then_some(0)
+            }),
+            ModelOp::Release {
+                job,
+                session,
                 priority,
                 delay,
-            } => self.settle(*job, *by, window, |job, window| {
-                job.release(*priority, *delay, window, &self.world);
+            } => self.settle(*job, *session, window, |job, window| {
+                job.release(*priority, *delay, window, &self.context);
             }),
-            Act::Bury { job, by, priority } => self.settle(*job, *by, window, |job, _| {
-                job.bury(*priority, self.places);
+            ModelOp::Bury {
+                job,
+                session,
+                priority,
+            } => self.settle(*job, *session, window, |job, _| {
+                job.bury(*priority, self.next_burial_order);
             }),
-            Act::Touch { job, by } => {
-                let facts = &self.facts[*job];
-                self.settle(*job, *by, window, |job, window| {
-                    job.touch(*by, facts, window, &self.world);
+            ModelOp::Touch { job, session } => {
+                let params = &self.params[*job];
+                self.settle(*job, *session, window, |job, window| {
+                    job.touch(*session, params, window, &self.context);
                 })
             }
-            Act::NotHeld { job, by } => self.each_from(*job, Some(*by), window, |job, _| {
-                (!matches!(job.phase, Phase::Held { .. }) || Self::is_anothers(job, *by))
+            ModelOp::SettleNotFound { job, session } => {
+                self.map_states_for(*job, Some(*session), window, |job, _| {
+                    (!matches!(job.phase, Phase::Reserved { .. })
+                        || Self::is_reserved_by_other(job, *session))
                     .then_some(0)
-            }),
-            Act::KickJob { job, done: true } => self.each(*job, window, |job| {
-                let may = matches!(job.phase, Phase::Buried { .. } | Phase::Delayed { .. });
+                })
+            }
+            ModelOp::KickJob {
+                job,
+                succeeded: true,
+            } => self.map_states(*job, window, |job| {
+                let is_allowed = matches!(job.phase, Phase::Buried { .. } | Phase::Delayed { .. });
                 job.kick();
-                may.then_some(0)
+                is_allowed.then_some(0)
             }),
-            Act::KickJob { job, done: false } => self.each(*job, window, |job| {
+            ModelOp::KickJob {
+                job,
+                succeeded: false,
+            } => self.map_states(*job, window, |job| {
                 (!matches!(job.phase, Phase::Buried { .. } | Phase::Delayed { .. })).then_some(0)
             }),
-            Act::Kick { bound, count } => self.kick(*bound, *count, window),
-            Act::See { job, there } => self.each(*job, window, |job| {
-                (matches!(job.phase, Phase::Absent | Phase::Gone) != *there).then_some(0)
+            ModelOp::Kick { bound, count } => self.kick(*bound, *count, window),
+            ModelOp::Peek { job, found } => self.map_states(*job, window, |job| {
+                (matches!(job.phase, Phase::Absent | Phase::Deleted) != *found).then_some(0)
             }),
-            Act::SeeHead { head, job } => self.see_head(*head, *job, window),
-            Act::Stats {
-                job, seen: None, ..
-            } => self.each(*job, window, |job| {
-                matches!(job.phase, Phase::Absent | Phase::Gone).then_some(0)
+            ModelOp::PeekHead { head, job } => self.peek_head(*head, *job, window),
+            ModelOp::StatsJob {
+                job, stats: None, ..
+            } => self.map_states(*job, window, |job| {
+                matches!(job.phase, Phase::Absent | Phase::Deleted).then_some(0)
             }),
-            Act::Stats {
+            ModelOp::StatsJob {
                 job,
-                seen: Some(seen),
+                stats: Some(stats),
                 ..
             } => {
-                let spare = self.spare_ghosts(window);
-                self.each(*job, window, |job| {
-                    job.shows(seen, window, spare, &self.world)
+                let spare_reserves = self.spare_unseen_reserves(window);
+                self.map_states(*job, window, |job| {
+                    job.observe_stats(stats, window, spare_reserves, &self.context)
                 })
             }
-            Act::Counts { seen } => self.counts(seen, window),
-            Act::Empty => {
-                if self.may_be_paused(window) || !self.world.rules.have(Rule::Emptiness) {
+            ModelOp::StatsTube { stats } => self.stats_tube(stats, window),
+            ModelOp::TimedOut => {
+                if self.may_be_paused(window) || !self.context.rules.contains(Rule::EmptyOnTimeout)
+                {
                     return Ok(vec![self.unchanged()]);
                 }
-                self.none_better(None, &[], window)
+                self.require_none_better(None, &[], window)
             }
-            Act::Pause { delay, firm } => {
+            ModelOp::Pause { delay, is_certain } => {
                 let pause = Nanos::from(*delay) * SECOND;
-                let (asked, heard) = window.alone;
-                let from = asked.saturating_add(pause).saturating_sub(self.world.early);
-                let until = self.world.over(heard.saturating_add(pause));
+                let (invoked_at, completed_at) = window.op_interval;
+                let earliest_end = invoked_at
+                    .saturating_add(pause)
+                    .saturating_sub(self.context.early);
+                let latest_end = self
+                    .context
+                    .latest_expiry(completed_at.saturating_add(pause));
                 let mut change = self.unchanged();
-                change.pause = Some(match (*delay, *firm) {
+                change.pause = Some(match (*delay, *is_certain) {
                     (0, _) => Pause::default(),
-                    (_, true) => Pause { from, until },
-                    (_, false) => Pause { from: 0, until },
+                    (_, true) => Pause {
+                        earliest_end,
+                        latest_end,
+                    },
+                    (_, false) => Pause {
+                        earliest_end: 0,
+                        latest_end,
+                    },
                 });
                 Ok(vec![change])
             }
         }
     }
 
-    fn is_anothers(job: &Job, session: u64) -> bool {
-        matches!(job.phase, Phase::Held { by, .. } if by != session)
+    fn is_reserved_by_other(job: &Job, session: u64) -> bool {
+        matches!(job.phase, Phase::Reserved { holder, .. } if holder != session)
     }
 
     pub(super) fn unchanged(&self) -> Change {
         Change {
-            ghosts: self.ghosts_used,
-            places: self.places + 1,
+            unseen_reserves_used: self.unseen_reserves_used,
+            next_burial_order: self.next_burial_order + 1,
             ..Change::default()
         }
     }
 
-    pub(super) fn one(&self, at: usize, job: Job, ghosts: u32) -> Change {
+    pub(super) fn change_job(&self, index: usize, job: Job, unseen_reserves: u32) -> Change {
         let mut change = self.unchanged();
-        if self.jobs[at] != job {
-            change.jobs.push((at, job));
+        if self.jobs[index] != job {
+            change.jobs.push((index, job));
         }
-        change.ghosts += ghosts;
+        change.unseen_reserves_used += unseen_reserves;
         change
     }
 
     /// Unanswered reserves that may have happened by then and explain nothing yet.
-    pub(super) fn spare_ghosts(&self, window: Window) -> u32 {
-        let asked = self.ghosts.partition_point(|from| *from <= window.to);
-        u32::try_from(asked)
+    pub(super) fn spare_unseen_reserves(&self, window: TimeWindow) -> u32 {
+        let invoked = self
+            .unseen_reserves
+            .partition_point(|from| *from <= window.to);
+        u32::try_from(invoked)
             .unwrap_or(u32::MAX)
-            .saturating_sub(self.ghosts_used)
+            .saturating_sub(self.unseen_reserves_used)
     }
 
-    pub(super) fn stands(&self, at: usize, window: Window, asks: Option<u64>) -> Vec<Stand> {
-        let ghosts = self.spare_ghosts(window) > 0;
-        self.jobs[at].stands(&self.facts[at], window, ghosts, asks, &self.world)
+    pub(super) fn possible_states(
+        &self,
+        index: usize,
+        window: TimeWindow,
+        requester: Option<u64>,
+    ) -> Vec<PossibleState> {
+        let has_unseen_reserve = self.spare_unseen_reserves(window) > 0;
+        self.jobs[index].possible_states(
+            &self.params[index],
+            window,
+            has_unseen_reserve,
+            requester,
+            &self.context,
+        )
     }
 
     /// For every state that the job may be in: what `act` makes of it and how many unanswered
     /// reserves that needs, or `None` if it cannot be.
-    pub(super) fn each(
+    pub(super) fn map_states(
         &self,
-        at: usize,
-        window: Window,
-        act: impl Fn(&mut Job) -> Option<u32>,
-    ) -> Options {
-        self.each_from(at, None, window, |job, _| act(job))
+        index: usize,
+        window: TimeWindow,
+        effect: impl Fn(&mut Job) -> Option<u32>,
+    ) -> Outcomes {
+        self.map_states_for(index, None, window, |job, _| effect(job))
     }
 
-    fn each_from(
+    fn map_states_for(
         &self,
-        at: usize,
-        asks: Option<u64>,
-        window: Window,
-        act: impl Fn(&mut Job, Window) -> Option<u32>,
-    ) -> Options {
-        let mut options = Vec::new();
-        for stand in self.stands(at, window, asks) {
-            let mut job = stand.job;
-            let within = Window {
-                from: stand.from.min(window.to),
+        index: usize,
+        requester: Option<u64>,
+        window: TimeWindow,
+        effect: impl Fn(&mut Job, TimeWindow) -> Option<u32>,
+    ) -> Outcomes {
+        let mut outcomes = Vec::new();
+        for state in self.possible_states(index, window, requester) {
+            let mut job = state.job;
+            let within = TimeWindow {
+                from: state.from.min(window.to),
                 ..window
             };
-            if let Some(ghosts) = act(&mut job, within) {
-                options.push(self.one(at, job, ghosts + u32::from(stand.ghost)));
+            if let Some(unseen_reserves) = effect(&mut job, within) {
+                outcomes.push(self.change_job(
+                    index,
+                    job,
+                    unseen_reserves + u32::from(state.uses_unseen_reserve),
+                ));
             }
         }
-        some_or(options, || vec![at])
+        non_empty_or(outcomes, || vec![index])
     }
 
     fn settle(
         &self,
-        at: usize,
-        by: u64,
-        window: Window,
-        act: impl Fn(&mut Job, Window),
-    ) -> Options {
-        self.each_from(at, Some(by), window, |job, window| {
-            let may = job.is_held_by(by, window, &self.world);
-            act(job, window);
-            may.then_some(0)
+        index: usize,
+        session: u64,
+        window: TimeWindow,
+        effect: impl Fn(&mut Job, TimeWindow),
+    ) -> Outcomes {
+        self.map_states_for(index, Some(session), window, |job, window| {
+            let is_allowed = job.may_be_settled_by(session, window, &self.context);
+            effect(job, window);
+            is_allowed.then_some(0)
         })
     }
 
-    fn take(&self, at: usize, by: u64, in_turn: bool, window: Window) -> Options {
-        if in_turn && window.to < self.pause.from && self.world.rules.have(Rule::Pauses) {
-            return Err(vec![at]);
+    fn reserve(&self, index: usize, session: u64, in_order: bool, window: TimeWindow) -> Outcomes {
+        if in_order
+            && window.to < self.pause.earliest_end
+            && self.context.rules.contains(Rule::Pauses)
+        {
+            return Err(vec![index]);
         }
-        let taken = self.each_from(at, Some(by), window, |job, within| {
-            let may = match job.phase {
-                Phase::Ready => true,
-                Phase::Delayed { .. } | Phase::Buried { .. } => !in_turn,
-                Phase::Held { .. } => {
-                    !self.world.rules.have(Rule::SingleHold)
-                        || (!in_turn && job.may_be_taken_over(by, within, &self.world))
-                }
-                Phase::Absent | Phase::Gone => false,
-            };
-            job.hold(by, &self.facts[at], within, &self.world);
-            may.then_some(0)
-        })?;
-        if !in_turn || !self.world.rules.have(Rule::Order) {
-            return Ok(taken);
+        let reserve_outcomes =
+            self.map_states_for(index, Some(session), window, |job, within| {
+                let is_allowed = match job.phase {
+                    Phase::Ready => true,
+                    Phase::Delayed { .. } | Phase::Buried { .. } => !in_order,
+                    Phase::Reserved { .. } => {
+                        !self.context.rules.contains(Rule::SingleReservation)
+                            || (!in_order && job.may_be_taken_over(session, within, &self.context))
+                    }
+                    Phase::Absent | Phase::Deleted => false,
+                };
+                job.reserve(session, &self.params[index], within, &self.context);
+                is_allowed.then_some(0)
+            })?;
+        if !in_order || !self.context.rules.contains(Rule::DeliveryOrder) {
+            return Ok(reserve_outcomes);
         }
-        let better = (self.jobs[at].priority, self.facts[at].id);
-        let waited = self.kicked.jobs.contains(&at) && window.from <= self.kicked.until;
-        let excused = if waited {
-            self.kicked.jobs.as_slice()
+        let sort_key = (self.jobs[index].priority, self.params[index].id);
+        let was_blocked =
+            self.last_kick.jobs.contains(&index) && window.from <= self.last_kick.until;
+        let exempt = if was_blocked {
+            self.last_kick.jobs.as_slice()
         } else {
             &[]
         };
-        let cleared = self.none_better(Some(better), excused, window)?;
-        let mut options = Vec::new();
-        for clear in &cleared {
-            for take in &taken {
-                let mut both = clear.clone();
-                both.kicked.clone_from(&self.kicked);
-                both.jobs.extend(take.jobs.iter().cloned());
-                both.ghosts += take.ghosts - self.ghosts_used;
-                options.push(both);
+        let order_outcomes = self.require_none_better(Some(sort_key), exempt, window)?;
+        let mut outcomes = Vec::new();
+        for order_outcome in &order_outcomes {
+            for reserve_outcome in &reserve_outcomes {
+                let mut combined = order_outcome.clone();
+                combined.last_kick.clone_from(&self.last_kick);
+                combined.jobs.extend(reserve_outcome.jobs.iter().cloned());
+                combined.unseen_reserves_used +=
+                    reserve_outcome.unseen_reserves_used - self.unseen_reserves_used;
+                outcomes.push(combined);
             }
         }
-        Ok(options)
+        Ok(outcomes)
     }
 
     /// That nothing is ready, or nothing better: what is must have been taken by reserves that were
     /// never answered.
-    pub(super) fn none_better(
+    pub(super) fn require_none_better(
         &self,
-        than: Option<(u32, u64)>,
-        excused: &[usize],
-        window: Window,
-    ) -> Options {
-        if self.partial {
+        sort_key: Option<(u32, u64)>,
+        exempt: &[usize],
+        window: TimeWindow,
+    ) -> Outcomes {
+        if self.is_single_job {
             return Ok(vec![self.unchanged()]);
         }
-        let there: Vec<_> = self
+        let better: Vec<_> = self
             .ready
             .iter()
-            .take_while(|(priority, id, _)| than.is_none_or(|than| (*priority, *id) < than))
-            .map(|(_, _, at)| *at)
-            .filter(|at| !excused.contains(at))
-            .take(1 + self.spare_ghosts(window) as usize)
+            .take_while(|(priority, id, _)| {
+                sort_key.is_none_or(|sort_key| (*priority, *id) < sort_key)
+            })
+            .map(|(_, _, index)| *index)
+            .filter(|index| !exempt.contains(index))
+            .take(1 + self.spare_unseen_reserves(window) as usize)
             .collect();
-        if there.len() > self.spare_ghosts(window) as usize {
-            return Err(there);
+        if better.len() > self.spare_unseen_reserves(window) as usize {
+            return Err(better);
         }
         let mut change = self.unchanged();
-        for at in there {
-            if let Some(ghost) = self
-                .stands(at, window, None)
+        for index in better {
+            if let Some(taken) = self
+                .possible_states(index, window, None)
                 .into_iter()
-                .find(|stand| stand.ghost)
+                .find(|state| state.uses_unseen_reserve)
             {
-                change.jobs.push((at, ghost.job));
-                change.ghosts += 1;
+                change.jobs.push((index, taken.job));
+                change.unseen_reserves_used += 1;
             }
         }
         Ok(vec![change])
     }
 
-    fn may_be_paused(&self, window: Window) -> bool {
-        window.from <= self.pause.until
+    fn may_be_paused(&self, window: TimeWindow) -> bool {
+        window.from <= self.pause.latest_end
     }
 }
 
-fn turn<T: Ord>(set: &mut BTreeSet<T>, member: T, entering: bool) {
-    if entering {
+fn insert_or_remove<T: Ord>(set: &mut BTreeSet<T>, member: T, is_insert: bool) {
+    if is_insert {
         set.insert(member);
     } else {
         set.remove(&member);
     }
 }
 
-pub(super) fn some_or(options: Vec<Change>, blamed: impl FnOnce() -> Vec<usize>) -> Options {
-    if options.is_empty() {
-        Err(blamed())
+pub(super) fn non_empty_or(
+    outcomes: Vec<Change>,
+    conflicts: impl FnOnce() -> Vec<usize>,
+) -> Outcomes {
+    if outcomes.is_empty() {
+        Err(conflicts())
     } else {
-        Ok(options)
+        Ok(outcomes)
     }
 }
 

@@ -1,15 +1,15 @@
 //! The seeded script that every instrument plays: what each client does next, given what it was
 //! told. Pure: whoever plays it brings sockets and clocks, real or simulated.
 
-mod errand;
+mod probe_client;
 mod profile;
 pub mod scenario;
 mod script;
 
-pub use profile::{BadProfile, Profile};
+pub use profile::{Profile, UnknownProfileError};
 pub use script::{Script, Step};
 
-use errand::Errand;
+use probe_client::ProbeClient;
 
 /// The whole script. The same seed and profile give the same script.
 #[derive(Clone, Debug)]
@@ -26,8 +26,8 @@ impl Workload {
 
     /// How many clients play it.
     pub fn clients(&self) -> u32 {
-        let errands = self.profile.errands.as_ref();
-        self.profile.clients + errands.map_or(0, |_| Errand::CLIENTS)
+        let probe_tubes = self.profile.probe_tubes.as_ref();
+        self.profile.clients + probe_tubes.map_or(0, |_| ProbeClient::CLIENTS)
     }
 
     /// What it is about.

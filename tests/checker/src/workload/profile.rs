@@ -1,6 +1,6 @@
 use trellis_types::TubeName;
 
-use crate::history::Errands;
+use crate::history::ProbeTubes;
 
 /// What a workload is made of.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,9 +12,9 @@ pub struct Profile {
     /// Tubes that they share.
     pub tubes: u32,
     /// Longest pause between an answer and the next question, in milliseconds.
-    pub rest_ms: u32,
+    pub think_time_ms: u32,
     /// Largest priority of a job; few, so that order and id both matter.
-    pub priorities: u32,
+    pub priority_max: u32,
     /// Largest delay of a job, in seconds.
     pub delay_seconds: u32,
     /// Shortest and longest TTR, in seconds.
@@ -26,13 +26,13 @@ pub struct Profile {
     /// Out of a thousand steps, so many are an orderly reconnect.
     pub reconnects_permille: u32,
     /// Further tubes, and who uses them.
-    pub errands: Option<Errands>,
+    pub probe_tubes: Option<ProbeTubes>,
 }
 
 /// A name that is no profile.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the profile is {found:?}; allowed are {allowed}")]
-pub struct BadProfile {
+pub struct UnknownProfileError {
     found: String,
     allowed: String,
 }
@@ -47,26 +47,26 @@ impl Profile {
     /// # Errors
     ///
     /// [`BadProfile`] lists the names.
-    pub fn named(name: &str) -> Result<Self, BadProfile> {
+    pub fn named(name: &str) -> Result<Self, UnknownProfileError> {
         let mixed = Self {
             name: name.to_owned(),
             clients: 12,
             tubes: 4,
-            rest_ms: 40,
-            priorities: 3,
+            think_time_ms: 40,
+            priority_max: 3,
             delay_seconds: 2,
             ttr_seconds: (2, 8),
             body_bytes: 300,
             pauses_permille: 2,
             reconnects_permille: 8,
-            errands: None,
+            probe_tubes: None,
         };
         match name {
             "mixed" => Ok(mixed),
             "busy" => Ok(Self {
                 clients: 24,
                 tubes: 8,
-                rest_ms: 8,
+                think_time_ms: 8,
                 ..mixed
             }),
             // Each client waits for its reply. While a node is frozen, a third of them wait for that node, and the
@@ -81,7 +81,7 @@ impl Profile {
                 ttr_seconds: (1, 2),
                 delay_seconds: 3,
                 pauses_permille: 20,
-                rest_ms: 150,
+                think_time_ms: 150,
                 ..mixed
             }),
             "bodies" => Ok(Self {
@@ -89,7 +89,7 @@ impl Profile {
                 tubes: 6,
                 ..mixed
             }),
-            _ => Err(BadProfile {
+            _ => Err(UnknownProfileError {
                 found: name.to_owned(),
                 allowed: Self::NAMES.join(", "),
             }),
@@ -105,7 +105,7 @@ impl Profile {
     /// All tubes.
     pub fn all_tubes(&self) -> Vec<TubeName> {
         let numbered = (0..self.tubes.max(1)).map(|n| self.tube(n));
-        let errands = self.errands.iter().flat_map(Errands::tubes);
-        numbered.chain(errands.cloned()).collect()
+        let probe_tubes = self.probe_tubes.iter().flat_map(ProbeTubes::tubes);
+        numbered.chain(probe_tubes.cloned()).collect()
     }
 }

@@ -179,7 +179,7 @@ fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
 
 impl Scenario {
     /// The scenario with this number in a run with this seed. It uses only features of this feature level.
-    pub fn draw(seed: u64, number: u32, groups: usize, level: u32) -> Self {
+    pub fn generate(seed: u64, number: u32, groups: usize, level: u32) -> Self {
         use Consumer::{Batch, Beanstalk, Lease, OtherWebhook, Webhook};
         let random = &mut StdRng::seed_from_u64(seed.rotate_left(32) ^ u64::from(number));
         let webhook = random.random_bool(0.3);
@@ -207,7 +207,7 @@ impl Scenario {
             length_ms: random.random_range(1_000..12_000),
             status,
         };
-        let ends = [
+        let exhausted_choices = [
             Exhausted::Drop,
             Exhausted::Drop,
             Exhausted::Bury,
@@ -221,7 +221,7 @@ impl Scenario {
                 && random.random_bool(0.3),
             max_retries: pick(random, &[0, 0, 1, 2]),
             retry_delay_s: pick(random, &[0, 1]),
-            exhausted: pick(random, &ends[if redrives { 2 } else { 0 }..]),
+            exhausted: pick(random, &exhausted_choices[if redrives { 2 } else { 0 }..]),
             ordered: random.random_bool(0.6),
             fair: random.random_bool(0.3),
             concurrency: pick(random, &[None, None, Some(2), Some(5)]),
@@ -238,7 +238,7 @@ impl Scenario {
         let count = pick(random, &[1, 4, 10, 16, 24]);
         let poisoned = pick(random, &[0, 0, 0, 1, 1, 7]);
         for number in 0..count {
-            let mut message = scenario.draw_message(random, number < count / 2, level);
+            let mut message = scenario.generate_message(random, number < count / 2, level);
             if webhook && number < poisoned {
                 message.poison = true;
                 // A key of its own, so that only the circuit breaker can delay other messages.
@@ -249,7 +249,7 @@ impl Scenario {
         scenario
     }
 
-    fn draw_message(&self, random: &mut StdRng, first_half: bool, level: u32) -> Message {
+    fn generate_message(&self, random: &mut StdRng, first_half: bool, level: u32) -> Message {
         let before = |operation| first_half && self.operation == Some(operation);
         let route = match random.random_range(0..30) {
             _ if before(Operation::Move) && random.random_bool(0.7) => Route::Source,

@@ -3,25 +3,25 @@ use std::collections::{BTreeMap, VecDeque};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_types::{GroupId, JobId, Priority, Seconds, TubeName};
 
-use super::{Profile, errand::Errand};
+use super::{Profile, probe_client::ProbeClient};
 use crate::history::{Body, Call, Reply};
 
 /// What a client is to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// To ask this, having first made its connection use or watch the tubes that are named.
-    Ask(Call),
+    Request(Call),
     /// To do nothing for so many milliseconds.
-    Rest(u32),
+    Sleep(u32),
     /// To close its connection in good order and open another, perhaps to another node.
     Reconnect,
 }
 
 /// Ids that a client remembers having seen.
-const REMEMBERED: usize = 16;
+const RECENT_JOBS_MAX: usize = 16;
 
 /// Jobs that a client holds at most.
-const HELD_MAX: usize = 3;
+const RESERVED_JOBS_MAX: usize = 3;
 
 /// One client's part of a workload.
 #[derive(Debug)]
@@ -30,14 +30,14 @@ pub struct Script {
     profile: Profile,
     client: u32,
     puts: u64,
-    held: Vec<JobId>,
-    seen: VecDeque<JobId>,
+    reserved: Vec<JobId>,
+    recent_jobs: VecDeque<JobId>,
     /// Of each group: ids are compared inside a group only.
     newest: BTreeMap<GroupId, JobId>,
-    asked: Option<Call>,
-    rests: bool,
+    pending_call: Option<Call>,
+    just_slept: bool,
     /// All that this client does, if it is one of those.
-    errand: Option<Errand>,
+    probe_client: Option<ProbeClient>,
 }
 
 impl Script {
@@ -47,54 +47,54 @@ impl Script {
             profile: profile.clone(),
             client,
             puts: 0,
-            held: Vec::new(),
-            seen: VecDeque::new(),
+            reserved: Vec::new(),
+            recent_jobs: VecDeque::new(),
             newest: BTreeMap::new(),
-            asked: None,
-            rests: false,
-            errand: client
+            pending_call: None,
+            just_slept: false,
+            probe_client: client
                 .checked_sub(profile.clients)
-                .zip(profile.errands.as_ref())
-                .map(|(number, errands)| Errand::new(seed, errands, number)),
+                .zip(profile.probe_tubes.as_ref())
+                .map(|(number, probe_tubes)| ProbeClient::new(seed, probe_tubes, number)),
         }
     }
 
     /// The next step, after `last` was the answer to what was asked before; `None` at the beginning
     /// and after anything but a question.
-    pub fn next(&mut self, last: Option<&Reply>) -> Step {
-        if let Some(errand) = &mut self.errand {
-            return errand.next(last);
+    pub fn next(&mut self, last_reply: Option<&Reply>) -> Step {
+        if let Some(probe_client) = &mut self.probe_client {
+            return probe_client.next(last_reply);
         }
-        if let (Some(asked), Some(reply)) = (self.asked.take(), last) {
-            self.learn(&asked, reply);
+        if let (Some(pending_call), Some(reply)) = (self.pending_call.take(), last_reply) {
+            self.on_reply(&pending_call, reply);
         }
-        if !self.rests && self.profile.rest_ms > 0 {
-            self.rests = true;
-            return Step::Rest(self.random.random_range(0..=self.profile.rest_ms));
+        if !self.just_slept && self.profile.think_time_ms > 0 {
+            self.just_slept = true;
+            return Step::Sleep(self.random.random_range(0..=self.profile.think_time_ms));
         }
-        self.rests = false;
-        if self.chance(self.profile.reconnects_permille) {
-            self.lost();
-            self.held.clear();
+        self.just_slept = false;
+        if self.with_probability(self.profile.reconnects_permille) {
+            self.on_connection_lost();
+            self.reserved.clear();
             return Step::Reconnect;
         }
-        let call = self.call();
-        self.asked = Some(call.clone());
-        Step::Ask(call)
+        let call = self.next_call();
+        self.pending_call = Some(call.clone());
+        Step::Request(call)
     }
 
     /// The connection is gone. Like a real worker, the client goes on to settle its jobs on the next one.
-    pub fn lost(&mut self) {
-        if let Some(errand) = &mut self.errand {
-            errand.lost();
+    pub fn on_connection_lost(&mut self) {
+        if let Some(probe_client) = &mut self.probe_client {
+            probe_client.on_connection_lost();
         }
-        self.asked = None;
+        self.pending_call = None;
     }
 
-    fn learn(&mut self, asked: &Call, reply: &Reply) {
-        match (asked, reply) {
+    fn on_reply(&mut self, call: &Call, reply: &Reply) {
+        match (call, reply) {
             (_, Reply::Reserved { job, .. }) => {
-                self.held.push(*job);
+                self.reserved.push(*job);
                 self.remember(*job);
             }
             (_, Reply::Inserted { job } | Reply::Found { job, .. }) => self.remember(*job),
@@ -102,7 +102,9 @@ impl Script {
                 Call::Delete { job } | Call::Release { job, .. } | Call::Bury { job, .. },
                 Reply::Deleted | Reply::Released | Reply::Buried | Reply::NotFound,
             )
-            | (Call::Touch { job }, Reply::NotFound) => self.held.retain(|held| held != job),
+            | (Call::Touch { job }, Reply::NotFound) => {
+                self.reserved.retain(|reserved| reserved != job)
+            }
             _ => {}
         }
     }
@@ -110,57 +112,59 @@ impl Script {
     fn remember(&mut self, job: JobId) {
         let newest = self.newest.entry(job.group()).or_insert(job);
         *newest = job.max(*newest);
-        self.seen.push_back(job);
-        if self.seen.len() > REMEMBERED {
-            self.seen.pop_front();
+        self.recent_jobs.push_back(job);
+        if self.recent_jobs.len() > RECENT_JOBS_MAX {
+            self.recent_jobs.pop_front();
         }
     }
 
-    fn chance(&mut self, permille: u32) -> bool {
+    fn with_probability(&mut self, permille: u32) -> bool {
         self.random.random_range(0..1_000) < permille
     }
 
     /// The tube that this client mostly puts into and takes from.
-    fn tube(&mut self) -> TubeName {
-        let own = self.client;
-        let other = if self.chance(150) {
+    fn pick_tube(&mut self) -> TubeName {
+        let base = self.client;
+        let offset = if self.with_probability(150) {
             self.random.random_range(0..8)
         } else {
             0
         };
-        self.profile.tube(own + other)
+        self.profile.tube(base + offset)
     }
 
-    fn call(&mut self) -> Call {
-        if self.chance(self.profile.pauses_permille) {
+    fn next_call(&mut self) -> Call {
+        if self.with_probability(self.profile.pauses_permille) {
             let delay = Seconds(self.random.random_range(0..=2));
             return Call::PauseTube {
-                tube: self.tube(),
+                tube: self.pick_tube(),
                 delay,
             };
         }
-        if !self.held.is_empty() && (self.held.len() >= HELD_MAX || self.chance(650)) {
+        if !self.reserved.is_empty()
+            && (self.reserved.len() >= RESERVED_JOBS_MAX || self.with_probability(650))
+        {
             return self.settle();
         }
         // A third of the clients mostly puts, the others mostly take.
-        let puts = if self.client.is_multiple_of(3) {
+        let put_permille = if self.client.is_multiple_of(3) {
             550
         } else {
             150
         };
         match self.random.random_range(0..1_000) {
-            n if n < puts => self.put(),
+            n if n < put_permille => self.put(),
             n if n < 750 => self.reserve(),
-            _ => self.look_or_meddle(),
+            _ => self.inspect_or_interfere(),
         }
     }
 
     fn priority(&mut self) -> Priority {
-        Priority(self.random.random_range(0..=self.profile.priorities))
+        Priority(self.random.random_range(0..=self.profile.priority_max))
     }
 
     fn delay(&mut self) -> Seconds {
-        if self.profile.delay_seconds > 0 && self.chance(200) {
+        if self.profile.delay_seconds > 0 && self.with_probability(200) {
             Seconds(self.random.random_range(1..=self.profile.delay_seconds))
         } else {
             Seconds(0)
@@ -173,22 +177,22 @@ impl Script {
         let (shortest, longest) = self.profile.ttr_seconds;
         let bytes = self.random.random_range(0..=self.profile.body_bytes);
         Call::Put {
-            tube: self.tube(),
+            tube: self.pick_tube(),
             priority: self.priority(),
             delay: self.delay(),
             ttr: Seconds(self.random.random_range(shortest..=longest)),
-            body: Body::named(&key, bytes),
+            body: Body::generate(&key, bytes),
         }
     }
 
     fn reserve(&mut self) -> Call {
-        if self.chance(60)
-            && let Some(job) = self.some_job()
+        if self.with_probability(60)
+            && let Some(job) = self.pick_job()
         {
             return Call::ReserveJob { job };
         }
-        let mut tubes = vec![self.tube()];
-        if self.chance(250) {
+        let mut tubes = vec![self.pick_tube()];
+        if self.with_probability(250) {
             let other = self.profile.tube(self.client + 1);
             if !tubes.contains(&other) {
                 tubes.push(other);
@@ -207,8 +211,8 @@ impl Script {
 
     /// What a worker does with a job.
     fn settle(&mut self) -> Call {
-        let at = self.random.random_range(0..self.held.len());
-        let job = self.held[at];
+        let index = self.random.random_range(0..self.reserved.len());
+        let job = self.reserved[index];
         match self.random.random_range(0..100) {
             0..65 => Call::Delete { job },
             65..80 => Call::Release {
@@ -226,19 +230,19 @@ impl Script {
     }
 
     /// A job of anybody: one seen, or one whose id is near.
-    fn some_job(&mut self) -> Option<JobId> {
-        let newest = *self.newest.get(&self.seen.back()?.group())?;
-        if self.chance(500) && !self.seen.is_empty() {
-            let at = self.random.random_range(0..self.seen.len());
-            return self.seen.get(at).copied();
+    fn pick_job(&mut self) -> Option<JobId> {
+        let newest = *self.newest.get(&self.recent_jobs.back()?.group())?;
+        if self.with_probability(500) && !self.recent_jobs.is_empty() {
+            let index = self.random.random_range(0..self.recent_jobs.len());
+            return self.recent_jobs.get(index).copied();
         }
         let oldest = newest.0.saturating_sub(30).max(1);
         Some(JobId(self.random.random_range(oldest..=newest.0 + 2)))
     }
 
-    fn look_or_meddle(&mut self) -> Call {
-        let tube = self.tube();
-        let Some(job) = self.some_job() else {
+    fn inspect_or_interfere(&mut self) -> Call {
+        let tube = self.pick_tube();
+        let Some(job) = self.pick_job() else {
             return Call::PeekReady { tube };
         };
         match self.random.random_range(0..100) {

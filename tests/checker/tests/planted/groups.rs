@@ -2,27 +2,27 @@
 
 use trellis_checker::{
     Invariant::*,
-    history::{Body, Call, Group, JobState, NodeEvent, Reply},
+    history::{Body, Call, GroupLayout, JobState, NodeEvent, Reply},
 };
 use trellis_types::{JobId, Priority, Seconds};
 
-use crate::story::*;
+use crate::fixture::*;
 
 /// The first id of the second group.
-const FAR: u64 = (1 << 44) | 1;
+const GROUP_1_FIRST_ID: u64 = (1 << 44) | 1;
 
-fn two_groups() -> Story {
-    let group = |nodes: &[&str], name: &str| Group {
+fn two_groups() -> Fixture {
+    let group = |nodes: &[&str], name: &str| GroupLayout {
         nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
         others: Vec::new(),
         tubes: vec![tube(name), tube("moves")],
     };
-    let mut story = Story::new();
-    let header = story.header();
+    let mut fixture = Fixture::new();
+    let header = fixture.header();
     header.groups = vec![group(&["n1"], "t"), group(&["n2", "n3"], "u")];
     // As of real processes.
     header.bounds.firm_waits = false;
-    story
+    fixture
 }
 
 fn put_in(name: &str, key: &str, priority: u32) -> Call {
@@ -31,7 +31,7 @@ fn put_in(name: &str, key: &str, priority: u32) -> Call {
         priority: Priority(priority),
         delay: Seconds(0),
         ttr: Seconds(10),
-        body: Body::named(key, 20),
+        body: Body::generate(key, 20),
     }
 }
 
@@ -43,156 +43,176 @@ fn reserve_from(tubes: &[&str], timeout: u32) -> Call {
 }
 
 #[test]
-fn ids_grow_inside_a_group_and_name_it() {
+fn ids_increase_within_a_group_and_identify_it() {
     let puts = |last: (&str, u64)| {
-        let mut story = two_groups();
-        story
-            .told(1, 10, 20, put_in("t", "a", 1), inserted(5))
-            .told(1, 30, 40, put_in("u", "b", 1), inserted(FAR + 5))
-            .told(2, 50, 60, put_in(last.0, "c", 1), inserted(last.1));
-        story
+        let mut fixture = two_groups();
+        fixture
+            .op(1, 10, 20, put_in("t", "a", 1), inserted(5))
+            .op(
+                1,
+                30,
+                40,
+                put_in("u", "b", 1),
+                inserted(GROUP_1_FIRST_ID + 5),
+            )
+            .op(2, 50, 60, put_in(last.0, "c", 1), inserted(last.1));
+        fixture
     };
-    puts(("t", 6)).is_sound();
-    puts(("t", 4)).breaks(I7);
-    puts(("u", FAR + 4)).breaks(I7);
-    puts(("u", 6)).breaks(G7);
+    puts(("t", 6)).assert_passes();
+    puts(("t", 4)).assert_violates(I7);
+    puts(("u", GROUP_1_FIRST_ID + 4)).assert_violates(I7);
+    puts(("u", 6)).assert_violates(G7);
     // A tube that was placed elsewhere has had jobs in both.
-    puts(("moves", 6)).is_sound();
-    puts(("moves", FAR + 6)).is_sound();
+    puts(("moves", 6)).assert_passes();
+    puts(("moves", GROUP_1_FIRST_ID + 6)).assert_passes();
 }
 
 #[test]
-fn each_group_has_a_log_and_a_time_of_its_own() {
-    let mut story = two_groups();
-    story
-        .told(1, 10, 20, put_in("t", "a", 1), inserted(1))
+fn each_group_has_its_own_log_and_cluster_time() {
+    let mut fixture = two_groups();
+    fixture
+        .op(1, 10, 20, put_in("t", "a", 1), inserted(1))
         .sample("n1", 100, 10, 5_000, "x")
         .sample("n2", 110, 10, 4_000, "y")
         .sample("n3", 120, 11, 4_010, "z")
-        .is_sound();
-    story.sample("n3", 130, 10, 4_000, "x").breaks(I11);
+        .assert_passes();
+    fixture
+        .sample("n3", 130, 10, 4_000, "x")
+        .assert_violates(I11);
 }
 
 #[test]
-fn order_is_that_of_a_tube_and_not_of_groups() {
+fn delivery_order_applies_per_tube_and_not_across_groups() {
     let served = |job: u64, key: &str| {
-        let mut story = two_groups();
-        story
-            .told(1, 10, 20, put_in("t", "a", 3), inserted(1))
-            .told(1, 30, 40, put_in("t", "b", 2), inserted(2))
-            .told(1, 50, 60, put_in("u", "c", 1), inserted(FAR))
-            .told(2, 70, 80, reserve_from(&["t", "u"], 0), reserved(job, key));
-        story
+        let mut fixture = two_groups();
+        fixture
+            .op(1, 10, 20, put_in("t", "a", 3), inserted(1))
+            .op(1, 30, 40, put_in("t", "b", 2), inserted(2))
+            .op(1, 50, 60, put_in("u", "c", 1), inserted(GROUP_1_FIRST_ID))
+            .op(2, 70, 80, reserve_from(&["t", "u"], 0), reserved(job, key));
+        fixture
     };
-    served(FAR, "c").is_sound();
-    served(2, "b").is_sound();
-    served(1, "a").breaks(I8);
+    served(GROUP_1_FIRST_ID, "c").assert_passes();
+    served(2, "b").assert_passes();
+    served(1, "a").assert_violates(I8);
 }
 
 #[test]
-fn nothing_is_ready_only_if_all_groups_say_so() {
-    let vain = |tubes: &[&str]| {
-        let mut story = two_groups();
-        story
-            .told(1, 10, 20, put_in("u", "a", 1), inserted(FAR))
-            .told(1, 30, 1_040, reserve_from(tubes, 1), Reply::TimedOut);
-        story
+fn a_timeout_across_groups_requires_all_tubes_to_be_empty() {
+    let timed_out = |tubes: &[&str]| {
+        let mut fixture = two_groups();
+        fixture
+            .op(1, 10, 20, put_in("u", "a", 1), inserted(GROUP_1_FIRST_ID))
+            .op(1, 30, 1_040, reserve_from(tubes, 1), Reply::TimedOut);
+        fixture
     };
-    vain(&["t"]).is_sound();
-    vain(&["t", "u"]).breaks(I17);
+    timed_out(&["t"]).assert_passes();
+    timed_out(&["t", "u"]).assert_violates(I17);
     // In one group a wait may have been passed over because its node was not heard.
-    vain(&["u"]).is_sound();
+    timed_out(&["u"]).assert_passes();
 }
 
 #[test]
-fn nobody_speaks_for_a_group_without_a_majority() {
-    let said = |call: Call, reply: Reply| {
-        let mut story = two_groups();
-        story
-            .node("n3", 200, NodeEvent::Killed)
-            .told(1, 300, 1_400, call, reply)
-            .node("n3", 1_500, NodeEvent::Started);
-        story
+fn no_node_replies_for_a_group_without_a_majority() {
+    let replied = |call: Call, reply: Reply| {
+        let mut fixture = two_groups();
+        fixture
+            .node_event("n3", 200, NodeEvent::Killed)
+            .op(1, 300, 1_400, call, reply)
+            .node_event("n3", 1_500, NodeEvent::Started);
+        fixture
     };
     let poll = || reserve_from(&["t", "u"], 0);
-    said(poll(), Reply::TimedOut).breaks(G4);
-    said(poll(), Reply::InternalError).is_sound();
-    said(reserve_from(&["t"], 0), Reply::TimedOut).is_sound();
-    said(peek(FAR), Reply::NotFound).breaks(G4);
-    said(peek(1), Reply::NotFound).is_sound();
+    replied(poll(), Reply::TimedOut).assert_violates(G4);
+    replied(poll(), Reply::InternalError).assert_passes();
+    replied(reserve_from(&["t"], 0), Reply::TimedOut).assert_passes();
+    replied(peek(GROUP_1_FIRST_ID), Reply::NotFound).assert_violates(G4);
+    replied(peek(1), Reply::NotFound).assert_passes();
 }
 
 #[test]
-fn a_lost_job_of_another_group_is_missed() {
-    let left = |jobs: &[u64]| {
+fn a_lost_job_of_another_group_is_detected() {
+    let ends_with = |jobs: &[u64]| {
         let jobs = jobs.iter().map(|job| stats(*job, JobState::Ready, 0, 0, 0));
-        let mut story = two_groups();
-        story
-            .told(1, 10, 20, put_in("t", "a", 1), inserted(1))
-            .told(1, 30, 40, put_in("u", "b", 1), inserted(FAR))
-            .finally("n1", 900, jobs.collect())
-            .asked_up_to(JobId(FAR + 64));
-        story
+        let mut fixture = two_groups();
+        fixture
+            .op(1, 10, 20, put_in("t", "a", 1), inserted(1))
+            .op(1, 30, 40, put_in("u", "b", 1), inserted(GROUP_1_FIRST_ID))
+            .final_state("n1", 900, jobs.collect())
+            .also_covers(JobId(GROUP_1_FIRST_ID + 64));
+        fixture
     };
-    left(&[1, FAR]).is_sound();
-    left(&[1]).breaks(I1);
+    ends_with(&[1, GROUP_1_FIRST_ID]).assert_passes();
+    ends_with(&[1]).assert_violates(I1);
 }
 
 #[test]
-fn what_falls_due_is_as_late_as_the_log_of_its_own_group() {
+fn only_a_stall_of_its_own_group_excuses_a_late_timer() {
     let delayed = Call::Put {
         tube: tube("u"),
         priority: Priority(1),
         delay: Seconds(1),
         ttr: Seconds(10),
-        body: Body::named("a", 20),
+        body: Body::generate("a", 20),
     };
-    let stands = |name: &str, job: u64| {
-        let mut seen = stats(FAR, JobState::Delayed, 1, 0, 0);
-        seen.delay = Seconds(1);
-        let mut story = two_groups();
-        story
-            .told(2, 10, 20, delayed.clone(), inserted(FAR))
+    let stalled = |name: &str, job: u64| {
+        let mut reported = stats(GROUP_1_FIRST_ID, JobState::Delayed, 1, 0, 0);
+        reported.delay = Seconds(1);
+        let mut fixture = two_groups();
+        fixture
+            .op(2, 10, 20, delayed.clone(), inserted(GROUP_1_FIRST_ID))
             // Somebody waits for his answer until long after the delay.
-            .told(3, 900, 5_000, put_in(name, "b", 1), inserted(job))
-            .told(1, 4_800, 4_810, stats_job(FAR), Reply::JobStats(seen));
-        story
+            .op(3, 900, 5_000, put_in(name, "b", 1), inserted(job))
+            .op(
+                1,
+                4_800,
+                4_810,
+                stats_job(GROUP_1_FIRST_ID),
+                Reply::JobStats(reported),
+            );
+        fixture
     };
-    stands("u", FAR + 1).is_sound();
-    stands("t", 1).breaks(I9);
+    stalled("u", GROUP_1_FIRST_ID + 1).assert_passes();
+    stalled("t", 1).assert_violates(I9);
 }
 
 #[test]
-fn who_waits_in_both_gets_what_becomes_ready_in_either() {
-    let got = |at: u64| {
-        let mut story = two_groups();
-        story
-            .told(1, 10, at, reserve_from(&["t", "u"], 20), reserved(FAR, "a"))
-            .told(2, 100, 110, put_in("u", "a", 1), inserted(FAR));
-        story
+fn a_reserve_across_groups_gets_a_ready_job_promptly() {
+    let reserved_at = |at: u64| {
+        let mut fixture = two_groups();
+        fixture
+            .op(
+                1,
+                10,
+                at,
+                reserve_from(&["t", "u"], 20),
+                reserved(GROUP_1_FIRST_ID, "a"),
+            )
+            .op(2, 100, 110, put_in("u", "a", 1), inserted(GROUP_1_FIRST_ID));
+        fixture
     };
-    got(2_000).is_sound();
-    got(8_000).breaks(G5);
+    reserved_at(2_000).assert_passes();
+    reserved_at(8_000).assert_violates(G5);
     // His own node was in trouble.
-    got(8_000).fault(500, 600).is_sound();
+    reserved_at(8_000).fault(500, 600).assert_passes();
 }
 
 #[test]
-fn a_broken_group_delays_only_what_concerns_it() {
+fn a_failed_group_delays_only_operations_that_involve_it() {
     let refused = |connection: u64, name: &str| {
-        let mut story = two_groups();
+        let mut fixture = two_groups();
         // Of n1, which is the first group.
-        story.fault(100, 9_000).told(
+        fixture.fault(100, 9_000).op(
             connection,
             200,
             5_200,
             put_in(name, "a", 1),
             Reply::Draining,
         );
-        story
+        fixture
     };
-    refused(2, "u").breaks(G9);
-    refused(2, "t").is_sound();
-    refused(1, "u").is_sound();
-    refused(1, "t").is_sound();
+    refused(2, "u").assert_violates(G9);
+    refused(2, "t").assert_passes();
+    refused(1, "u").assert_passes();
+    refused(1, "t").assert_passes();
 }

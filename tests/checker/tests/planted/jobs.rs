@@ -6,301 +6,309 @@ use trellis_checker::{
     history::{JobState, Reply},
 };
 
-use crate::story::*;
+use crate::fixture::*;
 
 #[test]
-fn a_lost_job() {
+fn a_lost_job_is_detected() {
     let put_only = || {
-        let mut story = Story::new();
-        story.told(1, 10, 20, put("a", 1, 0, 10), inserted(1));
-        story
+        let mut fixture = Fixture::new();
+        fixture.op(1, 10, 20, put("a", 1, 0, 10), inserted(1));
+        fixture
     };
-    put_only().finally("n1", 900, vec![]).breaks(I1);
     put_only()
-        .finally("n1", 900, vec![stats(1, JobState::Ready, 0, 0, 0)])
-        .is_sound();
+        .final_state("n1", 900, vec![])
+        .assert_violates(I1);
+    put_only()
+        .final_state("n1", 900, vec![stats(1, JobState::Ready, 0, 0, 0)])
+        .assert_passes();
     // Whoever deleted it without having been told may have deleted it.
     put_only()
-        .never_told(2, 100, delete(1))
-        .finally("n1", 900, vec![])
-        .is_sound();
+        .unknown_op(2, 100, delete(1))
+        .final_state("n1", 900, vec![])
+        .assert_passes();
 }
 
 #[test]
-fn a_job_lost_in_the_hands_of_a_worker_that_died() {
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(2, 30, 40, reserve(0), reserved(1, "a"))
+fn a_job_lost_after_its_worker_disconnects_is_detected() {
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 30, 40, reserve(0), reserved(1, "a"))
         .closed(2, 50)
-        .told(3, 100, 110, peek(1), Reply::NotFound)
-        .finally("n1", 900, vec![])
-        .breaks(I1);
+        .op(3, 100, 110, peek(1), Reply::NotFound)
+        .final_state("n1", 900, vec![])
+        .assert_violates(I1);
 }
 
 #[test]
-fn a_put_of_unknown_outcome_may_be_there_or_not() {
+fn a_put_with_unknown_outcome_may_or_may_not_take_effect() {
     let put_only = || {
-        let mut story = Story::new();
-        story.never_told(1, 10, put("a", 1, 0, 10));
-        story
+        let mut fixture = Fixture::new();
+        fixture.unknown_op(1, 10, put("a", 1, 0, 10));
+        fixture
     };
-    put_only().finally("n1", 900, vec![]).is_sound();
+    put_only().final_state("n1", 900, vec![]).assert_passes();
     put_only()
-        .finally("n1", 900, vec![stats(7, JobState::Ready, 0, 0, 0)])
-        .is_sound();
+        .final_state("n1", 900, vec![stats(7, JobState::Ready, 0, 0, 0)])
+        .assert_passes();
     put_only()
-        .told(2, 500, 510, reserve(0), reserved(7, "a"))
-        .told(2, 520, 530, delete(7), Reply::Deleted)
-        .finally("n1", 900, vec![])
-        .is_sound();
+        .op(2, 500, 510, reserve(0), reserved(7, "a"))
+        .op(2, 520, 530, delete(7), Reply::Deleted)
+        .final_state("n1", 900, vec![])
+        .assert_passes();
     // Once it has been seen it must not be lost.
     put_only()
-        .told(2, 500, 510, reserve(0), reserved(7, "a"))
-        .told(2, 520, 530, release(7, 1, 0), Reply::Released)
-        .finally("n1", 900, vec![])
-        .breaks(I1);
+        .op(2, 500, 510, reserve(0), reserved(7, "a"))
+        .op(2, 520, 530, release(7, 1, 0), Reply::Released)
+        .final_state("n1", 900, vec![])
+        .assert_violates(I1);
 }
 
 #[test]
-fn a_deleted_job_comes_back() {
+fn a_deleted_job_that_reappears_is_detected() {
     let deleted = || {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-            .told(2, 30, 40, reserve(0), reserved(1, "a"))
-            .told(2, 50, 60, delete(1), Reply::Deleted);
-        story
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+            .op(2, 30, 40, reserve(0), reserved(1, "a"))
+            .op(2, 50, 60, delete(1), Reply::Deleted);
+        fixture
     };
-    deleted().finally("n1", 900, vec![]).is_sound();
+    deleted().final_state("n1", 900, vec![]).assert_passes();
     deleted()
-        .told(3, 100, 110, reserve(0), reserved(1, "a"))
-        .breaks(I2);
+        .op(3, 100, 110, reserve(0), reserved(1, "a"))
+        .assert_violates(I2);
     deleted()
-        .finally("n1", 900, vec![stats(1, JobState::Ready, 0, 0, 1)])
-        .breaks(I2);
+        .final_state("n1", 900, vec![stats(1, JobState::Ready, 0, 0, 1)])
+        .assert_violates(I2);
     // An answer under way at the same time proves nothing.
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(2, 30, 60, delete(1), Reply::Deleted)
-        .told(3, 40, 70, peek(1), found(1, "a"))
-        .is_sound();
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 30, 60, delete(1), Reply::Deleted)
+        .op(3, 40, 70, peek(1), found(1, "a"))
+        .assert_passes();
 }
 
 #[test]
-fn two_hold_one_job() {
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(2, 30, 40, reserve(0), reserved(1, "a"))
-        .told(3, 100, 110, reserve(0), reserved(1, "a"))
-        .told(2, 200, 210, touch(1), Reply::Touched)
-        .told(3, 300, 310, delete(1), Reply::Deleted)
-        .breaks(I3);
+fn a_double_reservation_is_detected() {
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 30, 40, reserve(0), reserved(1, "a"))
+        .op(3, 100, 110, reserve(0), reserved(1, "a"))
+        .op(2, 200, 210, touch(1), Reply::Touched)
+        .op(3, 300, 310, delete(1), Reply::Deleted)
+        .assert_violates(I3);
     // The first one says nothing any more: it was robbed all the same.
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(2, 30, 40, reserve(0), reserved(1, "a"))
-        .told(3, 100, 110, reserve(0), reserved(1, "a"))
-        .told(2, 200, 210, put("b", 1, 0, 10), inserted(2))
-        .breaks(I3);
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 30, 40, reserve(0), reserved(1, "a"))
+        .op(3, 100, 110, reserve(0), reserved(1, "a"))
+        .op(2, 200, 210, put("b", 1, 0, 10), inserted(2))
+        .assert_violates(I3);
     // Given back in between, or its holder gone, it may go to the next.
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(2, 30, 40, reserve(0), reserved(1, "a"))
-        .told(2, 50, 60, release(1, 1, 0), Reply::Released)
-        .told(3, 55, 70, reserve(0), reserved(1, "a"))
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 30, 40, reserve(0), reserved(1, "a"))
+        .op(2, 50, 60, release(1, 1, 0), Reply::Released)
+        .op(3, 55, 70, reserve(0), reserved(1, "a"))
         .closed(3, 100)
-        .told(1, 90, 110, reserve(2), reserved(1, "a"))
-        .is_sound();
+        .op(1, 90, 110, reserve(2), reserved(1, "a"))
+        .assert_passes();
 }
 
 #[test]
-fn a_hold_ends_too_early() {
-    let held = |taken: u64| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 1, 0, 2), inserted(1))
-            .told(2, 30, 40, reserve(0), reserved(1, "a"))
-            .told(3, taken - 10, taken, reserve(0), reserved(1, "a"))
-            .told(2, 3_000, 3_010, touch(1), Reply::NotFound);
-        story
+fn a_reservation_that_ends_early_is_detected() {
+    let reserved_again_at = |time: u64| {
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 1, 0, 2), inserted(1))
+            .op(2, 30, 40, reserve(0), reserved(1, "a"))
+            .op(3, time - 10, time, reserve(0), reserved(1, "a"))
+            .op(2, 3_000, 3_010, touch(1), Reply::NotFound);
+        fixture
     };
-    held(1_400).breaks(I5);
-    held(2_050).is_sound();
+    reserved_again_at(1_400).assert_violates(I5);
+    reserved_again_at(2_050).assert_passes();
     // A hold that its holder loses at once.
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(2, 30, 40, reserve(0), reserved(1, "a"))
-        .told(2, 100, 110, release(1, 1, 0), Reply::NotFound)
-        .breaks(I5);
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 30, 40, reserve(0), reserved(1, "a"))
+        .op(2, 100, 110, release(1, 1, 0), Reply::NotFound)
+        .assert_violates(I5);
 }
 
 #[test]
-fn a_touched_hold_is_as_long_as_a_new_one() {
-    let touched = |taken: u64| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 1, 0, 2), inserted(1))
-            .told(2, 30, 40, reserve(0), reserved(1, "a"))
-            .told(2, 1_500, 1_510, touch(1), Reply::Touched)
-            .told(3, taken - 10, taken, reserve(0), reserved(1, "a"));
-        story
+fn a_touch_restarts_the_full_ttr() {
+    let touched = |reserved_again_at: u64| {
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 1, 0, 2), inserted(1))
+            .op(2, 30, 40, reserve(0), reserved(1, "a"))
+            .op(2, 1_500, 1_510, touch(1), Reply::Touched)
+            .op(
+                3,
+                reserved_again_at - 10,
+                reserved_again_at,
+                reserve(0),
+                reserved(1, "a"),
+            );
+        fixture
     };
-    touched(2_900).breaks(I5);
-    touched(3_520).is_sound();
+    touched(2_900).assert_violates(I5);
+    touched(3_520).assert_passes();
 }
 
 #[test]
-fn a_hold_lasts_too_long() {
+fn a_reservation_that_outlasts_its_ttr_is_detected() {
     let touched_at = |at: u64| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 1, 0, 2), inserted(1))
-            .told(2, 30, 40, reserve(0), reserved(1, "a"))
-            .told(2, at, at + 10, touch(1), Reply::Touched);
-        story
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 1, 0, 2), inserted(1))
+            .op(2, 30, 40, reserve(0), reserved(1, "a"))
+            .op(2, at, at + 10, touch(1), Reply::Touched);
+        fixture
     };
-    touched_at(2_900).breaks(I5);
-    touched_at(2_000).is_sound();
+    touched_at(2_900).assert_violates(I5);
+    touched_at(2_000).assert_passes();
 }
 
 #[test]
-fn one_who_no_longer_holds_it_changes_a_job() {
+fn a_change_by_a_former_holder_is_detected() {
     let settled = |call, reply| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 1, 0, 1), inserted(1))
-            .told(2, 30, 40, reserve(0), reserved(1, "a"))
-            .told(3, 1_200, 1_300, reserve(0), reserved(1, "a"))
-            .told(2, 1_400, 1_410, call, reply)
-            .told(3, 1_500, 1_510, touch(1), Reply::NotFound);
-        story
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 1, 0, 1), inserted(1))
+            .op(2, 30, 40, reserve(0), reserved(1, "a"))
+            .op(3, 1_200, 1_300, reserve(0), reserved(1, "a"))
+            .op(2, 1_400, 1_410, call, reply)
+            .op(3, 1_500, 1_510, touch(1), Reply::NotFound);
+        fixture
     };
-    settled(release(1, 1, 0), Reply::Released).breaks(I4);
-    settled(delete(1), Reply::Deleted).breaks(I4);
-    settled(bury(1), Reply::Buried).breaks(I4);
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 1), inserted(1))
-        .told(2, 30, 40, reserve(0), reserved(1, "a"))
-        .told(3, 1_200, 1_300, reserve(0), reserved(1, "a"))
-        .told(2, 1_400, 1_410, delete(1), Reply::NotFound)
-        .told(3, 1_500, 1_510, delete(1), Reply::Deleted)
-        .is_sound();
+    settled(release(1, 1, 0), Reply::Released).assert_violates(I4);
+    settled(delete(1), Reply::Deleted).assert_violates(I4);
+    settled(bury(1), Reply::Buried).assert_violates(I4);
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 1), inserted(1))
+        .op(2, 30, 40, reserve(0), reserved(1, "a"))
+        .op(3, 1_200, 1_300, reserve(0), reserved(1, "a"))
+        .op(2, 1_400, 1_410, delete(1), Reply::NotFound)
+        .op(3, 1_500, 1_510, delete(1), Reply::Deleted)
+        .assert_passes();
 }
 
 #[test]
-fn a_delay_is_cut_short_or_never_ends() {
-    let taken_at = |at: u64| {
-        let mut story = Story::new();
-        story.told(1, 10, 20, put("a", 1, 2, 10), inserted(1)).told(
+fn a_delay_that_ends_early_or_late_is_detected() {
+    let reserved_at = |at: u64| {
+        let mut fixture = Fixture::new();
+        fixture.op(1, 10, 20, put("a", 1, 2, 10), inserted(1)).op(
             2,
             at - 10,
             at,
             reserve(0),
             reserved(1, "a"),
         );
-        story
+        fixture
     };
-    taken_at(1_500).breaks(I9);
-    taken_at(2_020).is_sound();
-    let seen_at = |at: u64| {
-        let mut story = Story::new();
-        let mut seen = stats(1, JobState::Delayed, at / 1_000, 0, 0);
-        seen.delay = trellis_types::Seconds(2);
-        story.told(1, 10, 20, put("a", 1, 2, 10), inserted(1)).told(
+    reserved_at(1_500).assert_violates(I9);
+    reserved_at(2_020).assert_passes();
+    let delayed_at = |at: u64| {
+        let mut fixture = Fixture::new();
+        let mut reported = stats(1, JobState::Delayed, at / 1_000, 0, 0);
+        reported.delay = trellis_types::Seconds(2);
+        fixture.op(1, 10, 20, put("a", 1, 2, 10), inserted(1)).op(
             2,
             at - 10,
             at,
             stats_job(1),
-            Reply::JobStats(seen),
+            Reply::JobStats(reported),
         );
-        story
+        fixture
     };
-    seen_at(3_900).breaks(I9);
-    seen_at(2_100).is_sound();
+    delayed_at(3_900).assert_violates(I9);
+    delayed_at(2_100).assert_passes();
 }
 
 #[test]
-fn a_look_shows_what_was_over() {
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(2, 100, 110, peek(1), Reply::NotFound)
-        .told(2, 200, 210, reserve(0), reserved(1, "a"))
-        .breaks(I17);
-    let mut story = Story::new();
+fn a_stale_read_is_detected() {
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 100, 110, peek(1), Reply::NotFound)
+        .op(2, 200, 210, reserve(0), reserved(1, "a"))
+        .assert_violates(I17);
+    let mut fixture = Fixture::new();
     let ready = Reply::JobStats(stats(1, JobState::Ready, 0, 0, 0));
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(2, 100, 110, reserve(0), reserved(1, "a"))
-        .told(3, 200, 210, stats_job(1), ready)
-        .told(2, 300, 310, delete(1), Reply::Deleted)
-        .breaks(I17);
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 100, 110, reserve(0), reserved(1, "a"))
+        .op(3, 200, 210, stats_job(1), ready)
+        .op(2, 300, 310, delete(1), Reply::Deleted)
+        .assert_violates(I17);
     // While the put is under way, both are true.
-    let mut story = Story::new();
-    story
-        .told(1, 10, 40, put("a", 1, 0, 10), inserted(1))
-        .told(2, 20, 30, peek(1), Reply::NotFound)
-        .told(2, 35, 45, peek(1), found(1, "a"))
-        .is_sound();
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 40, put("a", 1, 0, 10), inserted(1))
+        .op(2, 20, 30, peek(1), Reply::NotFound)
+        .op(2, 35, 45, peek(1), found(1, "a"))
+        .assert_passes();
     // But not one after the other, the wrong way round.
-    let mut story = Story::new();
-    story
-        .told(1, 10, 60, put("a", 1, 0, 10), inserted(1))
-        .told(2, 20, 30, peek(1), found(1, "a"))
-        .told(3, 40, 50, peek(1), Reply::NotFound)
-        .breaks(I17);
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 60, put("a", 1, 0, 10), inserted(1))
+        .op(2, 20, 30, peek(1), found(1, "a"))
+        .op(3, 40, 50, peek(1), Reply::NotFound)
+        .assert_violates(I17);
 }
 
 #[test]
-fn a_job_counts_wrongly() {
+fn a_wrong_job_counter_is_detected() {
     let counted = |reserves| {
-        let mut story = Story::new();
-        let seen = Reply::JobStats(stats(1, JobState::Reserved, 0, 9, reserves));
-        story
-            .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-            .told(2, 100, 110, reserve(0), reserved(1, "a"))
-            .told(3, 200, 210, stats_job(1), seen);
-        story
+        let mut fixture = Fixture::new();
+        let reply = Reply::JobStats(stats(1, JobState::Reserved, 0, 9, reserves));
+        fixture
+            .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+            .op(2, 100, 110, reserve(0), reserved(1, "a"))
+            .op(3, 200, 210, stats_job(1), reply);
+        fixture
     };
-    counted(2).breaks(I10);
-    counted(1).is_sound();
+    counted(2).assert_violates(I10);
+    counted(1).assert_passes();
     // A reserve that nobody heard of explains one more: it had it, and went.
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .never_told(3, 30, reserve(0))
-        .told(2, 100, 110, reserve(0), reserved(1, "a"))
-        .told(
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .unknown_op(3, 30, reserve(0))
+        .op(2, 100, 110, reserve(0), reserved(1, "a"))
+        .op(
             1,
             200,
             210,
             stats_job(1),
             Reply::JobStats(stats(1, JobState::Reserved, 0, 9, 2)),
         )
-        .is_sound();
+        .assert_passes();
 }
 
 #[test]
-fn a_session_on_a_node_in_trouble_may_have_ended_early() {
-    let robbed = |trouble: bool| {
-        let mut story = Story::new();
-        if trouble {
-            story.fault(50, 400);
+fn a_fault_may_end_a_session_early() {
+    let reserved_twice = |has_fault: bool| {
+        let mut fixture = Fixture::new();
+        if has_fault {
+            fixture.fault(50, 400);
         }
-        story
-            .told(3, 10, 20, put("a", 1, 0, 60), inserted(1))
-            .told(1, 30, 40, reserve(0), reserved(1, "a"))
-            .told(3, 5_000, 5_010, reserve(0), reserved(1, "a"))
+        fixture
+            .op(3, 10, 20, put("a", 1, 0, 60), inserted(1))
+            .op(1, 30, 40, reserve(0), reserved(1, "a"))
+            .op(3, 5_000, 5_010, reserve(0), reserved(1, "a"))
             .closed(1, 6_000);
-        story
+        fixture
     };
-    robbed(true).is_sound();
-    robbed(false).breaks(I3);
+    reserved_twice(true).assert_passes();
+    reserved_twice(false).assert_violates(I3);
 }

@@ -1,10 +1,10 @@
 //! Each promise broken once, in as few lines as it takes; and beside it the history that looks
 //! alike and is sound.
 
+mod conditions;
+mod fixture;
 mod groups;
 mod jobs;
 mod managed;
-mod rest;
-mod standstill;
-mod story;
+mod stalls;
 mod tubes;

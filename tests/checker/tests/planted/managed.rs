@@ -4,7 +4,7 @@ use trellis_checker::{
     Invariant::{self, M1, M2, M3, M4, M5, M6, M7, M8, M9, M10},
     check,
     history::{
-        Demands, Header, NodeEvent, Record, SECOND, Stage,
+        FaultStage, Header, NodeEvent, Record, Requirements, SECOND,
         managed::{Counters, Delivery, Event, ManagedLoad},
     },
     workload::scenario::{
@@ -15,7 +15,7 @@ use trellis_checker::{
 
 /// The history of one scenario with two messages of one key, of which the first has been sent.
 #[derive(Clone)]
-struct History {
+struct ManagedFixture {
     scenario: Scenario,
     level: u32,
     records: Vec<Record>,
@@ -23,7 +23,7 @@ struct History {
     deliveries: usize,
 }
 
-fn history(change: impl FnOnce(&mut Scenario)) -> History {
+fn history(change: impl FnOnce(&mut Scenario)) -> ManagedFixture {
     let mut scenario = Scenario {
         queue: "q".to_owned(),
         consumers: vec![Consumer::Lease],
@@ -37,7 +37,7 @@ fn history(change: impl FnOnce(&mut Scenario)) -> History {
         ..Scenario::default()
     };
     change(&mut scenario);
-    History {
+    ManagedFixture {
         scenario,
         level: 3,
         records: Vec::new(),
@@ -47,7 +47,7 @@ fn history(change: impl FnOnce(&mut Scenario)) -> History {
     .send(0)
 }
 
-impl History {
+impl ManagedFixture {
     fn record(&self, record: impl FnOnce(u64) -> Record) -> Self {
         let mut next = self.clone();
         next.records.push(record(self.now + 1));
@@ -117,7 +117,7 @@ impl History {
             fault,
             what: String::new(),
             nodes: Vec::new(),
-            stage: Stage::Once,
+            stage: FaultStage::Once,
             effect: true,
         })
     }
@@ -140,8 +140,8 @@ impl History {
     }
 
     #[track_caller]
-    fn violates(&self, expected: &[Invariant]) {
-        let demands = Demands {
+    fn assert_violates(&self, expected: &[Invariant]) {
+        let demands = Requirements {
             acknowledged: 0,
             faults: 0,
             finals: 0,
@@ -151,7 +151,7 @@ impl History {
                 concurrency: 1,
                 all_faults_known: true,
             }),
-            ..Header::of_processes("test", 0, "mixed", demands)
+            ..Header::for_processes("test", 0, "mixed", demands)
         };
         let event = Event::Began {
             scenario: Box::new(self.scenario.clone()),
@@ -167,7 +167,11 @@ impl History {
         ];
         let verdict =
             check(first.into_iter().chain(self.records.clone())).expect("a valid history");
-        let found: Vec<_> = verdict.findings.iter().map(|it| it.invariant).collect();
+        let found: Vec<_> = verdict
+            .findings
+            .iter()
+            .map(|finding| finding.invariant)
+            .collect();
         assert!(
             found == expected && verdict.rejected.is_empty(),
             "{verdict}"
@@ -175,38 +179,48 @@ impl History {
     }
 
     #[track_caller]
-    fn is_sound(&self) {
-        self.violates(&[]);
+    fn assert_passes(&self) {
+        self.assert_violates(&[]);
     }
 }
 
 #[test]
 fn a_message_is_gone_only_for_a_counted_reason() {
     let sent = history(|_| {});
-    sent.audit(&[0], |_| {}).is_sound();
-    sent.audit(&[0], |it| it.sent = 1).violates(&[M1]);
-    sent.audit(&[], |it| it.dropped = 1).violates(&[M1]);
+    sent.audit(&[0], |_| {}).assert_passes();
+    sent.audit(&[0], |counters| counters.sent = 1)
+        .assert_violates(&[M1]);
+    sent.audit(&[], |counters| counters.dropped = 1)
+        .assert_violates(&[M1]);
     sent.work(0, Reject)
-        .audit(&[], |it| it.dropped = 1)
-        .is_sound();
-    sent.work(0, Reject).audit(&[], |_| {}).violates(&[M1]);
+        .audit(&[], |counters| counters.dropped = 1)
+        .assert_passes();
+    sent.work(0, Reject)
+        .audit(&[], |_| {})
+        .assert_violates(&[M1]);
 }
 
 #[test]
 fn a_purge_spares_later_messages() {
-    let purged = history(|it| it.operation = Some(Operation::Purge))
+    let purged = history(|fields| fields.operation = Some(Operation::Purge))
         .operate(&[])
         .send(1);
-    purged.audit(&[1], |it| it.deleted = 1).is_sound();
-    purged.audit(&[], |it| it.deleted = 2).violates(&[M1]);
+    purged
+        .audit(&[1], |fields| fields.deleted = 1)
+        .assert_passes();
+    purged
+        .audit(&[], |fields| fields.deleted = 2)
+        .assert_violates(&[M1]);
 }
 
 #[test]
 fn a_message_is_neither_duplicated_nor_resurrected() {
     let released = history(|_| {}).work(0, Release);
-    released.work(0, Ack).is_sound();
-    released.work(0, Ack).work(0, Ack).violates(&[M1]);
-    released.receive(0, |it| it.id.push('0')).violates(&[M1]);
+    released.work(0, Ack).assert_passes();
+    released.work(0, Ack).work(0, Ack).assert_violates(&[M1]);
+    released
+        .receive(0, |delivery| delivery.id.push('0'))
+        .assert_violates(&[M1]);
 }
 
 #[test]
@@ -214,15 +228,15 @@ fn an_unseen_delivery_counts_only_below_level_3_or_if_clients_were_cut_off() {
     let charged = |fault| {
         history(|_| {})
             .fault(fault)
-            .receive(0, |it| it.failures = Some(1))
+            .receive(0, |delivery| delivery.failures = Some(1))
     };
-    charged(1).violates(&[M2]);
-    charged(16).is_sound();
-    History {
+    charged(1).assert_violates(&[M2]);
+    charged(16).assert_passes();
+    ManagedFixture {
         level: 2,
         ..charged(1)
     }
-    .is_sound();
+    .assert_passes();
 }
 
 #[test]
@@ -236,67 +250,77 @@ fn a_lease_whose_node_died_costs_no_retry() {
     abandoned
         .record(killed)
         .wait(5)
-        .audit(&[0], |it| it.failed = 1)
-        .violates(&[M2]);
+        .audit(&[0], |counters| counters.failed = 1)
+        .assert_violates(&[M2]);
     abandoned
         .wait(5)
         .record(killed)
-        .audit(&[0], |it| it.failed = 1)
-        .is_sound();
+        .audit(&[0], |counters| counters.failed = 1)
+        .assert_passes();
 }
 
 #[test]
 fn operations_complete() {
     let sent = history(|_| {});
-    sent.event(Event::Deleted { left: 0 }).is_sound();
-    sent.event(Event::Deleted { left: 1 }).violates(&[M3]);
+    sent.event(Event::Deleted { left: 0 }).assert_passes();
+    sent.event(Event::Deleted { left: 1 })
+        .assert_violates(&[M3]);
     sent.event(Event::Unexpected {
         response: "refused".to_owned(),
     })
-    .violates(&[M3]);
+    .assert_violates(&[M3]);
 }
 
 #[test]
 fn a_failed_message_blocks_its_key_until_it_is_dead() {
-    let failed = history(|it| (it.ordered, it.max_retries) = (true, 1))
+    let failed = history(|scenario| (scenario.ordered, scenario.max_retries) = (true, 1))
         .send(1)
         .work(0, Fail);
-    failed.work(1, Ack).violates(&[M4]);
-    failed.work(0, Fail).work(1, Ack).is_sound();
+    failed.work(1, Ack).assert_violates(&[M4]);
+    failed.work(0, Fail).work(1, Ack).assert_passes();
 }
 
 #[test]
 fn a_redriven_message_goes_between_earlier_and_later_ones() {
-    let dead =
-        history(|it| (it.ordered, it.operation) = (true, Some(Operation::Redrive))).work(0, Reject);
+    let dead = history(|scenario| {
+        (scenario.ordered, scenario.operation) = (true, Some(Operation::Redrive))
+    })
+    .work(0, Reject);
     dead.operate(&[(0, 1)])
         .send(1)
         .work(0, Ack)
         .work(1, Ack)
-        .is_sound();
-    dead.operate(&[(0, 1)]).send(1).work(1, Ack).violates(&[M4]);
-    dead.send(1).operate(&[(0, 1)]).work(0, Ack).violates(&[M4]);
+        .assert_passes();
+    dead.operate(&[(0, 1)])
+        .send(1)
+        .work(1, Ack)
+        .assert_violates(&[M4]);
+    dead.send(1)
+        .operate(&[(0, 1)])
+        .work(0, Ack)
+        .assert_violates(&[M4]);
 }
 
 #[test]
 fn a_move_keeps_order_and_delays_and_respects_limits() {
-    let sent = history(|it| {
-        (it.ordered, it.operation) = (true, Some(Operation::Move));
-        it.messages
+    let sent = history(|scenario| {
+        (scenario.ordered, scenario.operation) = (true, Some(Operation::Move));
+        scenario
+            .messages
             .iter_mut()
             .for_each(|message| message.route = Route::Source);
-        it.messages[1].delay_s = 4;
+        scenario.messages[1].delay_s = 4;
     });
     let moved = sent.send(1).operate(&[(0, 0), (1, 0)]);
-    moved.work(0, Ack).wait(4).work(1, Ack).is_sound();
-    moved.work(0, Ack).work(1, Ack).violates(&[M4]);
-    moved.wait(4).work(1, Ack).violates(&[M4]);
+    moved.work(0, Ack).wait(4).work(1, Ack).assert_passes();
+    moved.work(0, Ack).work(1, Ack).assert_violates(&[M4]);
+    moved.wait(4).work(1, Ack).assert_violates(&[M4]);
     moved
         .event(Event::Limited {
             allowed: 1,
             found: 2,
         })
-        .violates(&[M4]);
+        .assert_violates(&[M4]);
 }
 
 #[test]
@@ -306,23 +330,26 @@ fn an_outage_costs_no_retry_unless_other_deliveries_succeed() {
         length_ms: 1_000,
         status: Some(503),
     };
-    let down = history(|it| (it.consumers, it.outage) = (vec![Consumer::Webhook], Some(outage)))
-        .work(0, Unavailable);
-    down.audit(&[0], |it| it.failed = 1).violates(&[M5]);
+    let down = history(|fields| {
+        (fields.consumers, fields.outage) = (vec![Consumer::Webhook], Some(outage))
+    })
+    .work(0, Unavailable);
+    down.audit(&[0], |fields| fields.failed = 1)
+        .assert_violates(&[M5]);
     down.send(1)
         .work(1, Ack)
-        .audit(&[0], |it| it.failed = 1)
-        .is_sound();
+        .audit(&[0], |fields| fields.failed = 1)
+        .assert_passes();
 }
 
 #[test]
 fn a_replaced_consumer_gets_no_new_message() {
     let replace = Operation::Replace(Consumer::OtherWebhook);
-    let replaced = history(|it| it.operation = Some(replace))
+    let replaced = history(|scenario| scenario.operation = Some(replace))
         .operate(&[])
         .send(1);
-    replaced.work(0, Ack).is_sound();
-    replaced.work(1, Ack).violates(&[M5]);
+    replaced.work(0, Ack).assert_passes();
+    replaced.work(1, Ack).assert_violates(&[M5]);
 }
 
 #[test]
@@ -334,101 +361,111 @@ fn the_url_and_the_body_of_a_schedule_change_together() {
         })
     };
     let run = |body, url, stored| Event::UrlRun { body, url, stored };
-    changed(true).event(run(1, 1, 1)).is_sound();
-    changed(true).event(run(0, 0, 0)).violates(&[M5]);
-    for sound in [run(0, 0, 0), run(1, 1, 1), run(0, 1, 1)] {
-        changed(false).event(sound).is_sound();
+    changed(true).event(run(1, 1, 1)).assert_passes();
+    changed(true).event(run(0, 0, 0)).assert_violates(&[M5]);
+    for valid in [run(0, 0, 0), run(1, 1, 1), run(0, 1, 1)] {
+        changed(false).event(valid).assert_passes();
     }
     for partial in [run(1, 0, 1), run(0, 1, 0)] {
-        changed(false).event(partial).violates(&[M5]);
+        changed(false).event(partial).assert_violates(&[M5]);
     }
 }
 
 #[test]
 fn the_breaker_starves_no_untried_message() {
-    let sent = history(|it| it.consumers = vec![Consumer::Webhook]);
-    sent.wait(60).work(0, Ack).is_sound();
-    sent.wait(90).work(0, Ack).violates(&[M5]);
+    let sent = history(|scenario| scenario.consumers = vec![Consumer::Webhook]);
+    sent.wait(60).work(0, Ack).assert_passes();
+    sent.wait(90).work(0, Ack).assert_violates(&[M5]);
 }
 
 #[test]
 fn an_extended_lease_keeps_its_length() {
-    let held = history(|_| {})
-        .receive(0, |it| it.timeout_s = Some(8))
+    let leased = history(|_| {})
+        .receive(0, |delivery| delivery.timeout_s = Some(8))
         .wait(4);
-    let extended = held.event(Event::Extended {
+    let extended = leased.event(Event::Extended {
         delivery: 0,
-        from: held.now,
+        from: leased.now,
     });
-    extended.wait(8).work(0, Ack).is_sound();
-    extended.wait(4).work(0, Ack).violates(&[M6]);
+    extended.wait(8).work(0, Ack).assert_passes();
+    extended.wait(4).work(0, Ack).assert_violates(&[M6]);
 }
 
 #[test]
 fn a_changed_timeout_reaches_the_backlog() {
-    let sent = history(|it| it.operation = Some(Operation::Settings));
+    let sent = history(|scenario| scenario.operation = Some(Operation::Settings));
     sent.work(0, Abandon)
         .operate(&[])
         .wait(4)
         .work(0, Ack)
-        .is_sound();
+        .assert_passes();
     sent.operate(&[])
         .work(0, Abandon)
         .wait(4)
         .work(0, Ack)
-        .violates(&[M6]);
+        .assert_violates(&[M6]);
 }
 
 #[test]
 fn retention_starts_when_a_message_is_due() {
-    let delayed = history(|it| (it.retention_s, it.messages[0].delay_s) = (Some(2), 4));
-    delayed.work(0, Ack).violates(&[M6]);
+    let delayed = history(|fields| (fields.retention_s, fields.messages[0].delay_s) = (Some(2), 4));
+    delayed.work(0, Ack).assert_violates(&[M6]);
     delayed
         .wait(4)
-        .audit(&[], |it| it.expired = 1)
-        .violates(&[M1, M6]);
-    delayed.wait(6).audit(&[], |it| it.expired = 1).is_sound();
+        .audit(&[], |fields| fields.expired = 1)
+        .assert_violates(&[M1, M6]);
+    delayed
+        .wait(6)
+        .audit(&[], |fields| fields.expired = 1)
+        .assert_passes();
 }
 
 #[test]
 fn no_message_outlives_its_retention_from_level_4() {
-    let old = history(|it| it.retention_s = Some(2));
-    old.wait(60).work(0, Ack).is_sound();
-    let sent = History { level: 4, ..old };
-    sent.wait(1).work(0, Ack).is_sound();
-    sent.wait(60).work(0, Ack).violates(&[M6]);
-    sent.fault(47).wait(60).work(0, Ack).is_sound();
-    sent.wait(60).audit(&[], |it| it.expired = 1).is_sound();
-    sent.wait(60).audit(&[0], |_| {}).violates(&[M6]);
+    let old = history(|fields| fields.retention_s = Some(2));
+    old.wait(60).work(0, Ack).assert_passes();
+    let sent = ManagedFixture { level: 4, ..old };
+    sent.wait(1).work(0, Ack).assert_passes();
+    sent.wait(60).work(0, Ack).assert_violates(&[M6]);
+    sent.fault(47).wait(60).work(0, Ack).assert_passes();
+    sent.wait(60)
+        .audit(&[], |fields| fields.expired = 1)
+        .assert_passes();
+    sent.wait(60).audit(&[0], |_| {}).assert_violates(&[M6]);
 }
 
 #[test]
 fn a_receiver_at_its_capacity_costs_no_attempt() {
-    let refused = history(|it| it.consumers = vec![Consumer::Webhook]).work(0, Throttle);
-    refused.audit(&[0], |_| {}).is_sound();
-    refused.audit(&[0], |it| it.failed = 1).violates(&[M2]);
+    let refused = history(|fields| fields.consumers = vec![Consumer::Webhook]).work(0, Throttle);
+    refused.audit(&[0], |_| {}).assert_passes();
+    refused
+        .audit(&[0], |fields| fields.failed = 1)
+        .assert_violates(&[M2]);
 }
 
 #[test]
 fn a_webhook_gets_the_exact_bytes() {
-    let put =
-        history(|it| (it.consumers, it.messages[0].route) = (vec![Consumer::Webhook], Route::Put));
-    put.work(0, Ack).is_sound();
-    put.receive(0, |it| it.body = it.body.trim().to_owned())
-        .violates(&[M7]);
+    let put = history(|fields| {
+        (fields.consumers, fields.messages[0].route) = (vec![Consumer::Webhook], Route::Put)
+    });
+    put.work(0, Ack).assert_passes();
+    put.receive(0, |fields| fields.body = fields.body.trim().to_owned())
+        .assert_violates(&[M7]);
 }
 
 #[test]
 fn a_timeout_or_crash_counts_on_a_healthy_cluster() {
     for action in [Abandon, Crash] {
         let failed = history(|_| {}).work(0, action).wait(5);
-        failed.audit(&[0], |it| it.failed = 1).is_sound();
-        failed.audit(&[0], |_| {}).violates(&[M8]);
-        failed.fault(1).audit(&[0], |_| {}).is_sound();
+        failed
+            .audit(&[0], |counters| counters.failed = 1)
+            .assert_passes();
+        failed.audit(&[0], |_| {}).assert_violates(&[M8]);
+        failed.fault(1).audit(&[0], |_| {}).assert_passes();
         failed
             .work(0, Ack)
-            .audit(&[], |it| it.failed = 1)
-            .violates(&[M8]);
+            .audit(&[], |counters| counters.failed = 1)
+            .assert_violates(&[M8]);
     }
 }
 
@@ -440,8 +477,11 @@ fn every_scenario_completes() {
         drained: true,
         left: String::new(),
     };
-    history(|_| {}).event(Event::Ended).record(end).is_sound();
-    history(|_| {}).record(end).violates(&[M9]);
+    history(|_| {})
+        .event(Event::Ended)
+        .record(end)
+        .assert_passes();
+    history(|_| {}).record(end).assert_violates(&[M9]);
 }
 
 #[test]
@@ -452,16 +492,19 @@ fn history_contradicts_no_client_and_has_gaps_only_for_a_reason() {
         is_short,
         contradiction: contradicts.then(String::new),
     };
-    let begun = history(|_| {});
-    begun.event(read(false, false, false)).is_sound();
-    begun.event(read(true, true, false)).is_sound();
-    begun.fault(47).event(read(true, false, false)).is_sound();
-    begun
+    let started = history(|_| {});
+    started.event(read(false, false, false)).assert_passes();
+    started.event(read(true, true, false)).assert_passes();
+    started
+        .fault(47)
+        .event(read(true, false, false))
+        .assert_passes();
+    started
         .fault(1)
         .event(read(true, false, false))
-        .violates(&[M10]);
-    begun
+        .assert_violates(&[M10]);
+    started
         .fault(47)
         .event(read(false, true, true))
-        .violates(&[M10]);
+        .assert_violates(&[M10]);
 }

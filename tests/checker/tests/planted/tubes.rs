@@ -6,7 +6,7 @@ use trellis_checker::{
 };
 use trellis_types::{Priority, Seconds};
 
-use crate::story::*;
+use crate::fixture::*;
 
 fn pause(delay: u32) -> Call {
     Call::PauseTube {
@@ -23,82 +23,82 @@ fn kick(bound: u32) -> Call {
 }
 
 #[test]
-fn the_worse_job_is_delivered_first() {
-    let taken = |first: (u64, &str), second: (u64, &str)| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 2, 0, 10), inserted(1))
-            .told(1, 30, 40, put("b", 1, 0, 10), inserted(2))
-            .told(2, 100, 110, reserve(0), reserved(first.0, first.1))
-            .told(2, 120, 130, reserve(0), reserved(second.0, second.1));
-        story
+fn a_priority_inversion_is_detected() {
+    let reserved_in_order = |first: (u64, &str), second: (u64, &str)| {
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 2, 0, 10), inserted(1))
+            .op(1, 30, 40, put("b", 1, 0, 10), inserted(2))
+            .op(2, 100, 110, reserve(0), reserved(first.0, first.1))
+            .op(2, 120, 130, reserve(0), reserved(second.0, second.1));
+        fixture
     };
-    taken((1, "a"), (2, "b")).breaks(I8);
-    taken((2, "b"), (1, "a")).is_sound();
+    reserved_in_order((1, "a"), (2, "b")).assert_violates(I8);
+    reserved_in_order((2, "b"), (1, "a")).assert_passes();
 }
 
 #[test]
-fn of_equal_jobs_the_younger_is_delivered_first() {
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(1, 30, 40, put("b", 1, 0, 10), inserted(2))
-        .told(2, 100, 110, reserve(0), reserved(2, "b"))
-        .breaks(I8);
+fn delivery_out_of_id_order_is_detected() {
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(1, 30, 40, put("b", 1, 0, 10), inserted(2))
+        .op(2, 100, 110, reserve(0), reserved(2, "b"))
+        .assert_violates(I8);
 }
 
 #[test]
-fn order_among_jobs_that_were_kicked_or_had_waited() {
+fn a_priority_inversion_among_delayed_jobs_is_detected() {
     // Only the search sees this: nobody was told since when each of them is ready.
-    let taken = |first: (u64, &str), second: (u64, &str)| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 2, 1, 10), inserted(1))
-            .told(1, 30, 40, put("b", 1, 1, 10), inserted(2))
-            .told(2, 2_000, 2_010, reserve(0), reserved(first.0, first.1))
-            .told(2, 2_020, 2_030, reserve(0), reserved(second.0, second.1));
-        story
+    let reserved_in_order = |first: (u64, &str), second: (u64, &str)| {
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 2, 1, 10), inserted(1))
+            .op(1, 30, 40, put("b", 1, 1, 10), inserted(2))
+            .op(2, 2_000, 2_010, reserve(0), reserved(first.0, first.1))
+            .op(2, 2_020, 2_030, reserve(0), reserved(second.0, second.1));
+        fixture
     };
-    taken((1, "a"), (2, "b")).breaks(I8);
-    taken((2, "b"), (1, "a")).is_sound();
+    reserved_in_order((1, "a"), (2, "b")).assert_violates(I8);
+    reserved_in_order((2, "b"), (1, "a")).assert_passes();
 }
 
 #[test]
-fn a_burial_of_unknown_outcome_may_have_been_before_another() {
-    let kicked = |first: (u64, &str), left: u64| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 5, 0, 1), inserted(1))
-            .told(2, 30, 40, put("b", 6, 0, 60), inserted(2))
-            .told(1, 50, 60, reserve(0), reserved(1, "a"))
-            .told(2, 70, 80, reserve(0), reserved(2, "b"))
-            .never_told(1, 100, bury(1))
+fn a_bury_with_unknown_outcome_may_precede_or_follow_another() {
+    let kicked = |first: (u64, &str), still_buried: u64| {
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 5, 0, 1), inserted(1))
+            .op(2, 30, 40, put("b", 6, 0, 60), inserted(2))
+            .op(1, 50, 60, reserve(0), reserved(1, "a"))
+            .op(2, 70, 80, reserve(0), reserved(2, "b"))
+            .unknown_op(1, 100, bury(1))
             .closed(1, 110)
-            .told(2, 200, 210, bury(2), Reply::Buried)
-            .told(2, 300, 310, kick(1), Reply::Kicked { count: 1 })
-            .told(2, 1_400, 1_410, reserve(0), reserved(first.0, first.1));
+            .op(2, 200, 210, bury(2), Reply::Buried)
+            .op(2, 300, 310, kick(1), Reply::Kicked { count: 1 })
+            .op(2, 1_400, 1_410, reserve(0), reserved(first.0, first.1));
         let buried = Call::PeekBuried { tube: tube("t") };
-        let key = if left == 1 { "a" } else { "b" };
-        story.told(2, 1_500, 1_510, buried, found(left, key));
-        story
+        let key = if still_buried == 1 { "a" } else { "b" };
+        fixture.op(2, 1_500, 1_510, buried, found(still_buried, key));
+        fixture
     };
     // It was, so it was kicked first.
-    kicked((1, "a"), 2).is_sound();
+    kicked((1, "a"), 2).assert_passes();
     // It was behind the other one: then that one was kicked first.
-    kicked((2, "b"), 1).is_sound();
-    kicked((2, "b"), 2).breaks(I17);
+    kicked((2, "b"), 1).assert_passes();
+    kicked((2, "b"), 2).assert_violates(I17);
 }
 
 #[test]
-fn a_wait_gets_the_first_that_is_kicked_and_not_the_best() {
-    let kicked = |waits: bool| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 1, 0, 60), inserted(1))
-            .told(1, 30, 40, put("b", 1, 0, 60), inserted(2))
-            .told(1, 50, 60, reserve(0), reserved(1, "a"))
-            .told(1, 70, 80, reserve(0), reserved(2, "b"))
-            .told(
+fn a_blocked_reserve_may_get_the_first_kicked_job_instead_of_the_best() {
+    let kicked = |is_blocked: bool| {
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 1, 0, 60), inserted(1))
+            .op(1, 30, 40, put("b", 1, 0, 60), inserted(2))
+            .op(1, 50, 60, reserve(0), reserved(1, "a"))
+            .op(1, 70, 80, reserve(0), reserved(2, "b"))
+            .op(
                 1,
                 90,
                 100,
@@ -108,7 +108,7 @@ fn a_wait_gets_the_first_that_is_kicked_and_not_the_best() {
                 },
                 Reply::Buried,
             )
-            .told(
+            .op(
                 1,
                 110,
                 120,
@@ -118,176 +118,176 @@ fn a_wait_gets_the_first_that_is_kicked_and_not_the_best() {
                 },
                 Reply::Buried,
             )
-            .told(3, 200, 210, kick(2), Reply::Kicked { count: 2 })
-            .told(
+            .op(3, 200, 210, kick(2), Reply::Kicked { count: 2 })
+            .op(
                 2,
-                if waits { 150 } else { 250 },
+                if is_blocked { 150 } else { 250 },
                 300,
                 reserve(5),
                 reserved(1, "a"),
             );
-        story
+        fixture
     };
-    kicked(true).is_sound();
-    kicked(false).breaks(I8);
+    kicked(true).assert_passes();
+    kicked(false).assert_violates(I8);
 }
 
 #[test]
-fn somebody_is_told_that_nothing_is_ready() {
+fn an_empty_poll_despite_a_ready_job_is_detected() {
     let polled = |deleted: bool| {
-        let mut story = Story::new();
-        story.told(1, 10, 20, put("a", 1, 0, 10), inserted(1));
+        let mut fixture = Fixture::new();
+        fixture.op(1, 10, 20, put("a", 1, 0, 10), inserted(1));
         if deleted {
-            story.never_told(3, 30, delete(1));
+            fixture.unknown_op(3, 30, delete(1));
         }
-        story.told(2, 100, 110, reserve(0), Reply::TimedOut);
-        story
+        fixture.op(2, 100, 110, reserve(0), Reply::TimedOut);
+        fixture
     };
-    polled(false).breaks(I17);
-    polled(true).is_sound();
+    polled(false).assert_violates(I17);
+    polled(true).assert_passes();
 }
 
 #[test]
-fn a_wait_times_out_beside_a_ready_job() {
-    let waited = |trouble: bool| {
-        let mut story = Story::new();
-        if trouble {
-            story.fault(50, 400);
+fn a_timeout_despite_a_ready_job_requires_a_fault() {
+    let waited = |has_fault: bool| {
+        let mut fixture = Fixture::new();
+        if has_fault {
+            fixture.fault(50, 400);
         }
-        story.told(1, 10, 20, put("a", 1, 0, 10), inserted(1)).told(
+        fixture.op(1, 10, 20, put("a", 1, 0, 10), inserted(1)).op(
             2,
             100,
             1_200,
             reserve(1),
             Reply::TimedOut,
         );
-        story
+        fixture
     };
-    waited(false).breaks(I17);
+    waited(false).assert_violates(I17);
     // A node that was away is passed over.
-    waited(true).is_sound();
+    waited(true).assert_passes();
 }
 
 #[test]
-fn a_peek_shows_what_is_not_the_first() {
+fn a_peek_that_misses_the_first_job_is_detected() {
     let peeked = |reply| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 2, 0, 10), inserted(1))
-            .told(1, 30, 40, put("b", 1, 0, 10), inserted(2))
-            .told(2, 100, 110, Call::PeekReady { tube: tube("t") }, reply);
-        story
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 2, 0, 10), inserted(1))
+            .op(1, 30, 40, put("b", 1, 0, 10), inserted(2))
+            .op(2, 100, 110, Call::PeekReady { tube: tube("t") }, reply);
+        fixture
     };
-    peeked(found(1, "a")).breaks(I17);
-    peeked(Reply::NotFound).breaks(I17);
-    peeked(found(2, "b")).is_sound();
+    peeked(found(1, "a")).assert_violates(I17);
+    peeked(Reply::NotFound).assert_violates(I17);
+    peeked(found(2, "b")).assert_passes();
 }
 
 #[test]
-fn a_paused_tube_delivers() {
-    let taken_at = |at: u64| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-            .told(1, 30, 40, pause(2), Reply::Paused)
-            .told(2, at - 10, at, reserve(0), reserved(1, "a"));
-        story
+fn a_delivery_from_a_paused_tube_is_detected() {
+    let reserved_at = |at: u64| {
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+            .op(1, 30, 40, pause(2), Reply::Paused)
+            .op(2, at - 10, at, reserve(0), reserved(1, "a"));
+        fixture
     };
-    taken_at(1_000).breaks(I8);
-    taken_at(2_100).is_sound();
+    reserved_at(1_000).assert_violates(I8);
+    reserved_at(2_100).assert_passes();
 }
 
 #[test]
-fn a_tube_counts_wrongly() {
+fn wrong_tube_counters_are_detected() {
     let counted = |ready, reserved_jobs| {
-        let mut story = Story::new();
-        story
-            .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-            .told(1, 30, 40, put("b", 1, 0, 10), inserted(2))
-            .told(2, 50, 60, reserve(0), reserved(1, "a"))
-            .told(
+        let mut fixture = Fixture::new();
+        fixture
+            .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+            .op(1, 30, 40, put("b", 1, 0, 10), inserted(2))
+            .op(2, 50, 60, reserve(0), reserved(1, "a"))
+            .op(
                 3,
                 100,
                 110,
                 Call::StatsTube { tube: tube("t") },
                 Reply::TubeStats(tube_stats(ready, reserved_jobs, 0, 0)),
             );
-        story
+        fixture
     };
-    counted(2, 1).breaks(I10);
-    counted(2, 0).breaks(I10);
-    counted(1, 1).is_sound();
+    counted(2, 1).assert_violates(I10);
+    counted(2, 0).assert_violates(I10);
+    counted(1, 1).assert_passes();
 }
 
 /// What a silent node was given no client was told of: it is held for a moment, and goes to somebody else.
 #[test]
-fn a_job_is_held_for_a_wait_that_never_hears_of_it() {
-    let waiting = |silent: bool| {
-        let mut story = Story::new();
-        if silent {
-            story.fault(100, 1_500);
+fn an_unseen_reservation_requires_a_fault() {
+    let waiting = |has_fault: bool| {
+        let mut fixture = Fixture::new();
+        if has_fault {
+            fixture.fault(100, 1_500);
         }
-        story
-            .told(2, 50, 2_060, reserve(2), Reply::TimedOut)
-            .told(1, 490, 500, put("a", 1, 0, 10), inserted(1))
-            .told(
+        fixture
+            .op(2, 50, 2_060, reserve(2), Reply::TimedOut)
+            .op(1, 490, 500, put("a", 1, 0, 10), inserted(1))
+            .op(
                 3,
                 600,
                 610,
                 Call::StatsTube { tube: tube("t") },
                 Reply::TubeStats(tube_stats(0, 1, 0, 0)),
             )
-            .told(3, 1_300, 1_310, reserve(0), reserved(1, "a"));
-        story
+            .op(3, 1_300, 1_310, reserve(0), reserved(1, "a"));
+        fixture
     };
-    waiting(true).is_sound();
-    waiting(false).breaks(I10);
+    waiting(true).assert_passes();
+    waiting(false).assert_violates(I10);
 }
 
 /// And then that reservation counts no more.
 #[test]
-fn a_reservation_that_nobody_heard_of_is_counted_only_while_it_lasts() {
-    let seen = || Reply::JobStats(stats(1, JobState::Reserved, 0, 9, 1));
-    let mut story = Story::new();
-    story
+fn an_unseen_reservation_is_counted_only_while_it_lasts() {
+    let reserved_once = || Reply::JobStats(stats(1, JobState::Reserved, 0, 9, 1));
+    let mut fixture = Fixture::new();
+    fixture
         .fault(100, 1_500)
-        .told(2, 50, 2_060, reserve(2), Reply::TimedOut)
-        .told(1, 490, 500, put("a", 1, 0, 10), inserted(1))
-        .told(3, 600, 610, stats_job(1), seen())
-        .told(3, 1_300, 1_310, reserve(0), reserved(1, "a"))
-        .told(3, 1_320, 1_330, stats_job(1), seen())
-        .is_sound();
+        .op(2, 50, 2_060, reserve(2), Reply::TimedOut)
+        .op(1, 490, 500, put("a", 1, 0, 10), inserted(1))
+        .op(3, 600, 610, stats_job(1), reserved_once())
+        .op(3, 1_300, 1_310, reserve(0), reserved(1, "a"))
+        .op(3, 1_320, 1_330, stats_job(1), reserved_once())
+        .assert_passes();
 }
 
 #[test]
-fn a_node_counts_something_else_than_it_holds() {
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .finally_counting(
+fn final_counters_that_differ_from_the_jobs_are_detected() {
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .final_state_with_counts(
             "n1",
             900,
             vec![stats(1, JobState::Ready, 0, 0, 0)],
             tube_stats(0, 0, 0, 1),
         )
-        .breaks(I10);
-    let mut story = Story::new();
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .finally("n1", 900, vec![stats(1, JobState::Ready, 0, 0, 0)])
-        .total(2)
-        .breaks(I10);
+        .assert_violates(I10);
+    let mut fixture = Fixture::new();
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .final_state("n1", 900, vec![stats(1, JobState::Ready, 0, 0, 0)])
+        .total_jobs(2)
+        .assert_violates(I10);
 }
 
 #[test]
-fn a_job_goes_to_one_who_does_not_watch_its_tube() {
-    let mut story = Story::new();
-    let elsewhere = Call::Reserve {
+fn a_delivery_from_an_unwatched_tube_is_detected() {
+    let mut fixture = Fixture::new();
+    let reserve_other = Call::Reserve {
         tubes: vec![tube("other")],
         timeout: None,
     };
-    story
-        .told(1, 10, 20, put("a", 1, 0, 10), inserted(1))
-        .told(2, 30, 40, elsewhere, reserved(1, "a"))
-        .breaks(I8);
+    fixture
+        .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+        .op(2, 30, 40, reserve_other, reserved(1, "a"))
+        .assert_violates(I8);
 }

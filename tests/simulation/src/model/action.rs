@@ -1,7 +1,7 @@
 use super::{
     Rule,
     setup::{CLIENTS, NODES, Setup},
-    world::{World, node_id, origin_id},
+    world::{World, incarnation_id, node_id},
 };
 
 /// One thing that may happen. Numbers are nodes and, where a second one stands, its client, its
@@ -9,37 +9,37 @@ use super::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// A client says its next word, and connects before if it has to.
-    Say(usize, usize),
+    SendCommand(usize, usize),
     /// A client is gone.
-    HangUp(usize, usize),
+    Disconnect(usize, usize),
     /// A client shuts its sending side; its input is used up, too.
     HalfClose(usize, usize),
     /// A client's shut sending side is noticed before its input is used up.
-    ShutNoticed(usize, usize),
+    EarlyHalfClose(usize, usize),
     /// The origin hands a batch over.
-    Hand(usize),
+    SendBatch(usize),
     /// The origin opens a stream to a leader.
     OpenStream(usize, usize),
     /// The origin's stream breaks.
-    Break(usize),
+    BreakStream(usize),
     /// The origin notices that its stream has ended, or that it doubts it.
-    NoticeEnd(usize),
+    NodeClosesStream(usize),
     /// The leader of a node's stream takes a batch from it.
-    Take(usize, usize),
+    AcceptBatch(usize, usize),
     /// The leader of a node's stream notices that it has ended.
-    StreamClosed(usize, usize),
+    LeaderClosesStream(usize, usize),
     /// A leader proposes what waits.
     Propose(usize),
     /// A leader's proposal fails; it may be in the log all the same.
-    Refuse(usize, bool),
+    FailProposal(usize, bool),
     /// A leader ends the streams of those whose proposals failed.
-    EndDoubtful(usize),
+    ResetStreams(usize),
     /// The leader's next entry is committed.
     Commit(usize),
     /// A node applies the next committed entry.
     Apply(usize),
     /// A snapshot takes a node so many entries on.
-    Snapshot(usize, usize),
+    InstallSnapshot(usize, usize),
     /// A process dies.
     Crash(usize),
     /// It starts again.
@@ -47,17 +47,17 @@ pub enum Action {
     /// A node is elected with so many entries of a node's suffix.
     Elect(usize, usize, usize),
     /// An elected leader has applied all of the log and serves streams.
-    TakeOffice(usize),
+    StartServing(usize),
     /// A leader learns that it leads no more.
     StepDown(usize),
     /// A leader proposes to open the origin of a stream.
-    Open(usize, usize),
+    ProposeOpen(usize, usize),
     /// An OpenOrigin of that run comes late.
-    OpenLate(usize, usize, u64),
+    ProposeLateOpen(usize, usize, u64),
     /// A leader hears an origin, …
-    Present(usize, usize),
+    MarkLive(usize, usize),
     /// … or does not for too long.
-    Absent(usize, usize),
+    MarkUnreachable(usize, usize),
     /// A leader proposes to suspend an absent origin.
     Suspend(usize, usize),
     /// A leader proposes to resume a present origin.
@@ -65,23 +65,23 @@ pub enum Action {
     /// A leader proposes to expire an absent origin.
     Expire(usize, usize),
     /// A leader tells an origin that it is over.
-    TellEnded(usize, usize),
+    ReportEnded(usize, usize),
     /// A node has heard no leader for too long.
     Fence(usize),
     /// So much time passes that everything that waits for time is due.
-    Leap,
+    LongTimeJump,
     /// So much time passes that a delivery lease that is not extended is over.
-    Silence,
+    ShortTimeJump,
     /// A leader's ping says up to when a node's clients may be told of what they are given.
-    Lease(usize, usize),
+    GrantLease(usize, usize),
     /// A leader proposes a Tick.
     Tick(usize),
     /// What a node has submitted has waited too long.
-    Overdue(usize),
+    CommitTimeout(usize),
     /// A node asks for a read index.
-    Ask(usize),
+    RequestReadIndex(usize),
     /// A node looks again for its polls.
-    Look(usize),
+    CompletePolls(usize),
     /// A node learns that the holder of a claimed job still exists.
     HolderExists(usize, usize),
     /// A node has applied that the holder of a claimed job has lost it or is suspended.
@@ -91,340 +91,409 @@ pub enum Action {
 impl World {
     /// What may happen now. With `fair` only what happens by itself in a world in which nothing
     /// goes wrong any more and nobody says anything new.
-    pub fn actions(&self, setup: &Setup, fair: bool) -> Vec<Action> {
-        let mut out = Vec::new();
+    pub fn enabled_actions(&self, setup: &Setup, draining: bool) -> Vec<Action> {
+        let mut actions = Vec::new();
         for node in 0..NODES {
-            if self.nodes[node].origin.is_none() {
-                out.push(Action::Restart(node));
+            if self.nodes[node].table.is_none() {
+                actions.push(Action::Restart(node));
             } else {
-                self.of_origin(setup, node, fair, &mut out);
-                if !fair {
-                    self.of_clients(setup, node, &mut out);
-                    self.faults_of(node, &mut out);
+                self.add_node_actions(setup, node, draining, &mut actions);
+                if !draining {
+                    self.add_client_actions(setup, node, &mut actions);
+                    self.add_fault_actions(node, &mut actions);
                 }
             }
-            self.of_streams(node, &mut out);
-            if self.nodes[node].origin.is_some() {
-                self.of_elections(node, fair, &mut out);
+            self.add_stream_actions(node, &mut actions);
+            if self.nodes[node].table.is_some() {
+                self.add_election_actions(node, draining, &mut actions);
             }
-            self.of_leader(setup, node, fair, &mut out);
+            self.add_leader_actions(setup, node, draining, &mut actions);
         }
-        if !fair && self.left.leaps > 0 {
-            out.push(Action::Leap);
+        if !draining && self.faults_left.long_jumps > 0 {
+            actions.push(Action::LongTimeJump);
         }
-        if !fair && self.left.silences > 0 {
-            out.push(Action::Silence);
+        if !draining && self.faults_left.short_jumps > 0 {
+            actions.push(Action::ShortTimeJump);
         }
-        out
+        actions
     }
 
-    fn of_origin(&self, setup: &Setup, node: usize, fair: bool, out: &mut Vec<Action>) {
-        let this = &self.nodes[node];
-        let Some(origin) = &this.origin else { return };
-        if this.applied < self.length() {
-            out.push(Action::Apply(node));
+    fn add_node_actions(
+        &self,
+        setup: &Setup,
+        node: usize,
+        draining: bool,
+        actions: &mut Vec<Action>,
+    ) {
+        let node_state = &self.nodes[node];
+        let Some(table) = &node_state.table else {
+            return;
+        };
+        if node_state.applied < self.log_len() {
+            actions.push(Action::Apply(node));
         }
-        match self.stream(node) {
+        match self.current_stream(node) {
             Some(stream) => {
-                let mine = origin.own() == Some(stream.origin);
-                if !mine || !self.is_served(stream) || origin.doubt() != stream.doubt {
-                    out.push(Action::NoticeEnd(node));
-                } else if origin.awake && origin.open().is_some() {
-                    out.push(Action::Hand(node));
+                let is_current = table.current_incarnation() == Some(stream.incarnation);
+                if !is_current
+                    || !self.is_served(stream)
+                    || table.stream_resets() != stream.resets_at_open
+                {
+                    actions.push(Action::NodeClosesStream(node));
+                } else if table.forwarder_awake && table.open_incarnation().is_some() {
+                    actions.push(Action::SendBatch(node));
                 }
             }
-            None if origin.own().is_some() => {
+            None if table.current_incarnation().is_some() => {
                 for leader in 0..NODES {
-                    let leads = self.nodes[leader].leads.as_ref().is_some_and(|l| l.leads);
-                    if leads && (!fair || Some(leader) == self.leader()) {
-                        out.push(Action::OpenStream(node, leader));
+                    let is_serving = self.nodes[leader]
+                        .leadership
+                        .as_ref()
+                        .is_some_and(|leadership| leadership.serving);
+                    if is_serving && (!draining || Some(leader) == self.leader()) {
+                        actions.push(Action::OpenStream(node, leader));
                     }
                 }
             }
             None => {}
         }
-        let leads = self
-            .leader()
-            .is_some_and(|leader| self.nodes[leader].leads.as_ref().is_some_and(|l| l.leads));
-        let loose = setup.drops(Rule::PollReadIndex);
-        if leads && this.polls.iter().any(|asked| asked.index.is_none()) {
-            out.push(Action::Ask(node));
+        let is_serving = self.leader().is_some_and(|leader| {
+            self.nodes[leader]
+                .leadership
+                .as_ref()
+                .is_some_and(|leadership| leadership.serving)
+        });
+        let skips_read_index = setup.drops(Rule::PollReadIndex);
+        if is_serving
+            && node_state
+                .polls
+                .iter()
+                .any(|poll| poll.read_index.is_none())
+        {
+            actions.push(Action::RequestReadIndex(node));
         }
-        let ready =
-            |index: Option<usize>| loose || index.is_some_and(|index| index <= this.applied);
-        if this.polls.iter().any(|asked| ready(asked.index)) {
-            out.push(Action::Look(node));
+        let is_ready = |read_index: Option<usize>| {
+            skips_read_index
+                || read_index.is_some_and(|read_index| read_index <= node_state.applied)
+        };
+        if node_state
+            .polls
+            .iter()
+            .any(|poll| is_ready(poll.read_index))
+        {
+            actions.push(Action::CompletePolls(node));
         }
-        for (claim, (job, holder)) in origin.claims().enumerate() {
-            if this.machine.active_holder(job) != Some(holder) {
-                out.push(Action::HolderGone(node, claim));
+        for (claim, (job, holder)) in table.claims().enumerate() {
+            if node_state.machine.active_holder(job) != Some(holder) {
+                actions.push(Action::HolderGone(node, claim));
             }
-            let mut origins = self.nodes.iter().filter_map(|node| node.origin.as_ref());
-            if origins
-                .any(|it| it.open() == Some(holder.origin) && it.has_session(holder.connection))
-            {
-                out.push(Action::HolderExists(node, claim));
+            let mut tables = self.nodes.iter().filter_map(|node| node.table.as_ref());
+            if tables.any(|other| {
+                other.open_incarnation() == Some(holder.incarnation)
+                    && other.has_session(holder.connection)
+            }) {
+                actions.push(Action::HolderExists(node, claim));
             }
         }
     }
 
-    fn of_clients(&self, setup: &Setup, node: usize, out: &mut Vec<Action>) {
-        let this = &self.nodes[node];
-        let Some(origin) = &this.origin else { return };
-        if origin.open().is_none() {
+    fn add_client_actions(&self, setup: &Setup, node: usize, actions: &mut Vec<Action>) {
+        let node_state = &self.nodes[node];
+        let Some(table) = &node_state.table else {
+            return;
+        };
+        if table.open_incarnation().is_none() {
             return;
         }
         for client in 0..CLIENTS {
-            let state = &this.clients[client];
-            let left = setup.scripts[node][client].len() - state.said;
-            if state.gone {
+            let client_state = &node_state.clients[client];
+            let commands_left = setup.scripts[node][client].len() - client_state.sent;
+            if client_state.departed {
                 continue;
             }
-            if left > 0 && !state.over && state.unanswered < setup.pipeline {
-                out.push(Action::Say(node, client));
+            if commands_left > 0
+                && !client_state.input_ended
+                && client_state.unanswered < setup.unanswered_max
+            {
+                actions.push(Action::SendCommand(node, client));
             }
-            if state.connection.is_some() {
-                if self.left.hang_ups > 0 {
-                    out.push(Action::HangUp(node, client));
+            if client_state.connection.is_some() {
+                if self.faults_left.disconnects > 0 {
+                    actions.push(Action::Disconnect(node, client));
                 }
-                if !state.over && (self.left.half_closes > 0 || state.half) {
-                    out.push(Action::HalfClose(node, client));
+                if !client_state.input_ended
+                    && (self.faults_left.half_closes > 0 || client_state.half_closed)
+                {
+                    actions.push(Action::HalfClose(node, client));
                 }
-                if !state.half && self.left.half_closes > 0 && left > 0 {
-                    out.push(Action::ShutNoticed(node, client));
+                if !client_state.half_closed
+                    && self.faults_left.half_closes > 0
+                    && commands_left > 0
+                {
+                    actions.push(Action::EarlyHalfClose(node, client));
                 }
             }
         }
     }
 
-    fn faults_of(&self, node: usize, out: &mut Vec<Action>) {
-        let this = &self.nodes[node];
-        let left = &self.left;
-        let is_open = this
-            .origin
+    fn add_fault_actions(&self, node: usize, actions: &mut Vec<Action>) {
+        let node_state = &self.nodes[node];
+        let faults_left = &self.faults_left;
+        let is_open = node_state
+            .table
             .as_ref()
-            .is_some_and(|origin| origin.open().is_some());
-        if left.breaks > 0 && self.stream(node).is_some() {
-            out.push(Action::Break(node));
+            .is_some_and(|table| table.open_incarnation().is_some());
+        if faults_left.stream_breaks > 0 && self.current_stream(node).is_some() {
+            actions.push(Action::BreakStream(node));
         }
-        if left.fences > 0 && is_open {
-            out.push(Action::Fence(node));
+        if faults_left.fences > 0 && is_open {
+            actions.push(Action::Fence(node));
         }
-        if left.overdue > 0 && is_open {
-            out.push(Action::Overdue(node));
+        if faults_left.commit_timeouts > 0 && is_open {
+            actions.push(Action::CommitTimeout(node));
         }
-        if left.snapshots > 0 {
-            for entries in 1..=self.length() - this.applied {
-                out.push(Action::Snapshot(node, entries));
+        if faults_left.snapshots > 0 {
+            for entries in 1..=self.log_len() - node_state.applied {
+                actions.push(Action::InstallSnapshot(node, entries));
             }
         }
-        if left.crashes > 0 {
-            out.push(Action::Crash(node));
+        if faults_left.crashes > 0 {
+            actions.push(Action::Crash(node));
         }
     }
 
-    fn of_streams(&self, node: usize, out: &mut Vec<Action>) {
-        for (place, stream) in self.nodes[node].streams.iter().enumerate() {
+    fn add_stream_actions(&self, node: usize, actions: &mut Vec<Action>) {
+        for (index, stream) in self.nodes[node].streams.iter().enumerate() {
             if !self.is_served(stream) {
                 continue;
             }
-            if !stream.messages.is_empty() {
-                out.push(Action::Take(node, place));
+            if !stream.batches.is_empty() {
+                actions.push(Action::AcceptBatch(node, index));
             }
-            if !stream.written {
-                out.push(Action::StreamClosed(node, place));
+            if !stream.sender_open {
+                actions.push(Action::LeaderClosesStream(node, index));
             }
         }
     }
 
-    fn of_elections(&self, node: usize, fair: bool, out: &mut Vec<Action>) {
+    fn add_election_actions(&self, node: usize, draining: bool, actions: &mut Vec<Action>) {
         let leader = self.leader();
-        let allowed = leader.is_none() || (!fair && self.left.elections > 0);
+        let allowed = leader.is_none() || (!draining && self.faults_left.elections > 0);
         if !allowed || leader == Some(node) {
             return;
         }
-        let this = &self.nodes[node];
-        let sound = |node: usize| !self.nodes[node].lost;
+        let node_state = &self.nodes[node];
+        let has_valid_log = |node: usize| !self.nodes[node].log_diverged;
         for source in 0..NODES {
-            if !sound(source) {
+            if !has_valid_log(source) {
                 continue;
             }
             let suffix = &self.nodes[source].suffix;
-            if source != node && suffix.is_empty() && sound(node) {
+            if source != node && suffix.is_empty() && has_valid_log(node) {
                 continue;
             }
-            if fair {
-                out.push(Action::Elect(node, source, suffix.len()));
+            if draining {
+                actions.push(Action::Elect(node, source, suffix.len()));
                 continue;
             }
             for kept in 0..=suffix.len() {
-                let own = this.suffix.iter().take(kept).map(|entry| entry.term);
-                let same = source != node
-                    && sound(node)
-                    && this.suffix.len() >= kept
-                    && own.eq(suffix.iter().take(kept).map(|entry| entry.term));
-                if !same {
-                    out.push(Action::Elect(node, source, kept));
+                let own_terms = node_state.suffix.iter().take(kept).map(|entry| entry.term);
+                let is_own_prefix = source != node
+                    && has_valid_log(node)
+                    && node_state.suffix.len() >= kept
+                    && own_terms.eq(suffix.iter().take(kept).map(|entry| entry.term));
+                if !is_own_prefix {
+                    actions.push(Action::Elect(node, source, kept));
                 }
             }
         }
-        if !(0..NODES).any(sound) {
-            out.push(Action::Elect(node, node, 0));
+        if !(0..NODES).any(has_valid_log) {
+            actions.push(Action::Elect(node, node, 0));
         }
     }
 
-    fn of_leader(&self, setup: &Setup, node: usize, fair: bool, out: &mut Vec<Action>) {
-        let this = &self.nodes[node];
-        let Some(lead) = &this.leads else { return };
-        let newest = lead.term == self.term;
-        if !newest {
-            out.push(Action::StepDown(node));
+    fn add_leader_actions(
+        &self,
+        setup: &Setup,
+        node: usize,
+        draining: bool,
+        actions: &mut Vec<Action>,
+    ) {
+        let node_state = &self.nodes[node];
+        let Some(leadership) = &node_state.leadership else {
+            return;
+        };
+        let is_latest_term = leadership.term == self.term;
+        if !is_latest_term {
+            actions.push(Action::StepDown(node));
         }
-        if newest && !this.suffix.is_empty() {
-            out.push(Action::Commit(node));
+        if is_latest_term && !node_state.suffix.is_empty() {
+            actions.push(Action::Commit(node));
         }
-        if !lead.leads {
-            let known = this.applied == self.length()
-                && this.suffix.iter().all(|entry| entry.term == lead.term);
-            if newest && known {
-                out.push(Action::TakeOffice(node));
+        if !leadership.serving {
+            let is_caught_up = node_state.applied == self.log_len()
+                && node_state
+                    .suffix
+                    .iter()
+                    .all(|entry| entry.term == leadership.term);
+            if is_latest_term && is_caught_up {
+                actions.push(Action::StartServing(node));
             }
             return;
         }
-        let room = this.suffix.len() < setup.log || this.lost;
-        if lead.merger.has_work() {
-            if room {
-                out.push(Action::Propose(node));
+        let has_log_space =
+            node_state.suffix.len() < setup.uncommitted_max || node_state.log_diverged;
+        if leadership.batcher.has_queued_batches() {
+            if has_log_space {
+                actions.push(Action::Propose(node));
             }
-            if !fair && self.left.refusals > 0 {
-                out.push(Action::Refuse(node, false));
-                if room {
-                    out.push(Action::Refuse(node, true));
+            if !draining && self.faults_left.failed_proposals > 0 {
+                actions.push(Action::FailProposal(node, false));
+                if has_log_space {
+                    actions.push(Action::FailProposal(node, true));
                 }
             }
         }
-        if !lead.doubt.is_empty() {
-            out.push(Action::EndDoubtful(node));
+        if !leadership.streams_to_reset.is_empty() {
+            actions.push(Action::ResetStreams(node));
         }
-        if !room || this.lost || (fair && !newest) {
+        if !has_log_space || node_state.log_diverged || (draining && !is_latest_term) {
             return;
         }
-        self.of_presence(setup, node, fair, out);
-        let due = this
+        self.add_liveness_actions(setup, node, draining, actions);
+        let due = node_state
             .machine
             .next_due()
-            .is_some_and(|due| due <= self.clock());
+            .is_some_and(|due| due <= self.cluster_time());
         if due && !self.is_pending(node, "Tick") {
-            out.push(Action::Tick(node));
+            actions.push(Action::Tick(node));
         }
     }
 
-    fn of_presence(&self, setup: &Setup, leader: usize, fair: bool, out: &mut Vec<Action>) {
-        let this = &self.nodes[leader];
-        let Some(lead) = &this.leads else { return };
+    fn add_liveness_actions(
+        &self,
+        setup: &Setup,
+        leader: usize,
+        draining: bool,
+        actions: &mut Vec<Action>,
+    ) {
+        let node_state = &self.nodes[leader];
+        let Some(leadership) = &node_state.leadership else {
+            return;
+        };
         for node in 0..NODES {
-            let view = this.machine.origin(node_id(node));
-            let highest = view.map_or(0, |view| view.highest_run.0);
+            let view = node_state.machine.incarnation(node_id(node));
+            let highest_epoch = view.map_or(0, |view| view.highest_epoch.0);
             let open = view.and_then(|view| view.open);
-            let living = self.nodes[node]
+            let served_stream = self.nodes[node]
                 .streams
                 .iter()
                 .find(|stream| stream.leader == leader && self.is_served(stream));
             if self.next_lease(leader, node, setup).is_some() {
-                out.push(Action::Lease(leader, node));
+                actions.push(Action::GrantLease(leader, node));
             }
-            if let Some(stream) = living {
-                let run = stream.origin.run.0;
-                let pending = format!("OpenOrigin({:?})", stream.origin);
-                if run > highest && !self.is_pending(leader, &pending) {
-                    out.push(Action::Open(leader, node));
+            if let Some(stream) = served_stream {
+                let epoch = stream.incarnation.epoch.0;
+                let open_command = format!("OpenIncarnation({:?})", stream.incarnation);
+                if epoch > highest_epoch && !self.is_pending(leader, &open_command) {
+                    actions.push(Action::ProposeOpen(leader, node));
                 }
-                if run <= highest && open != Some(stream.origin) && stream.written {
-                    out.push(Action::TellEnded(leader, node));
+                if epoch <= highest_epoch && open != Some(stream.incarnation) && stream.sender_open
+                {
+                    actions.push(Action::ReportEnded(leader, node));
                 }
-                let newest = lead.term == self.term;
-                if newest && !lead.present[node] && open == Some(stream.origin) && stream.written {
-                    out.push(Action::Present(leader, node));
+                let is_latest_term = leadership.term == self.term;
+                if is_latest_term
+                    && !leadership.live[node]
+                    && open == Some(stream.incarnation)
+                    && stream.sender_open
+                {
+                    actions.push(Action::MarkLive(leader, node));
                 }
             }
-            if !fair {
-                if self.left.late_opens > 0 {
-                    for run in 1..=self.nodes[node].run {
-                        out.push(Action::OpenLate(leader, node, run));
+            if !draining {
+                if self.faults_left.late_opens > 0 {
+                    for epoch in 1..=self.nodes[node].epoch {
+                        actions.push(Action::ProposeLateOpen(leader, node, epoch));
                     }
                 }
-                if self.left.absences > 0 && lead.present[node] {
-                    out.push(Action::Absent(leader, node));
+                if self.faults_left.unreachable_nodes > 0 && leadership.live[node] {
+                    actions.push(Action::MarkUnreachable(leader, node));
                 }
             }
-            let (Some(origin), Some(view)) = (open, view) else {
+            let (Some(incarnation), Some(view)) = (open, view) else {
                 continue;
             };
-            if lead.present[node] {
-                let away = view.suspended || lead.deliveries.is_withdrawn(origin);
-                if away && !self.is_pending(leader, &format!("ResumeOrigin({origin:?})")) {
-                    out.push(Action::Resume(leader, node));
+            if leadership.live[node] {
+                let needs_resume = view.suspended || leadership.leases.is_revoked(incarnation);
+                if needs_resume
+                    && !self.is_pending(leader, &format!("ResumeIncarnation({incarnation:?})"))
+                {
+                    actions.push(Action::Resume(leader, node));
                 }
-            } else if !fair {
+            } else if !draining {
                 if !view.suspended
-                    && self.left.suspensions > 0
-                    && !self.is_pending(leader, &format!("SuspendOrigin({origin:?})"))
+                    && self.faults_left.suspensions > 0
+                    && !self.is_pending(leader, &format!("SuspendIncarnation({incarnation:?})"))
                 {
-                    out.push(Action::Suspend(leader, node));
+                    actions.push(Action::Suspend(leader, node));
                 }
-                if self.left.expiries > 0
-                    && !self.is_pending(leader, &format!("ExpireOrigin({origin:?})"))
+                if self.faults_left.expiries > 0
+                    && !self.is_pending(leader, &format!("ExpireIncarnation({incarnation:?})"))
                 {
-                    out.push(Action::Expire(leader, node));
+                    actions.push(Action::Expire(leader, node));
                 }
             }
         }
     }
 
     /// Whether a leader has such a command in its log that it has not applied.
-    fn is_pending(&self, leader: usize, text: &str) -> bool {
-        let this = &self.nodes[leader];
-        let is_it = |entry: &trellis_queue::Entry| match &entry.content {
-            trellis_queue::Content::Leader(commands) => commands
+    fn is_pending(&self, leader: usize, debug_text: &str) -> bool {
+        let node_state = &self.nodes[leader];
+        let contains_command = |entry: &trellis_queue::Entry| match &entry.content {
+            trellis_queue::EntryContent::Leader(commands) => commands
                 .iter()
-                .any(|command| format!("{command:?}") == text),
-            trellis_queue::Content::Batches(_) => false,
+                .any(|command| format!("{command:?}") == debug_text),
+            trellis_queue::EntryContent::Batches(_) => false,
         };
-        this.suffix.iter().any(|appended| is_it(&appended.entry))
+        node_state
+            .suffix
+            .iter()
+            .any(|appended| contains_command(&appended.entry))
             || self
                 .log
                 .iter()
-                .skip(this.applied - self.trimmed)
-                .any(|committed| is_it(&committed.entry))
+                .skip(node_state.applied - self.trimmed)
+                .any(|committed| contains_command(&committed.entry))
     }
 
     /// Names an origin for the reader of a trace.
-    pub(crate) fn own(&self, node: usize) -> trellis_types::OriginId {
-        origin_id(node, self.nodes[node].run)
+    pub(crate) fn incarnation_of(&self, node: usize) -> trellis_types::IncarnationId {
+        incarnation_id(node, self.nodes[node].epoch)
     }
 }
 
 impl Action {
     /// Whether it happens by itself, in a world in which nothing goes wrong.
-    pub(crate) fn is_progress(self) -> bool {
+    pub(crate) fn is_normal_operation(self) -> bool {
         !matches!(
             self,
-            Self::HangUp(..)
+            Self::Disconnect(..)
                 | Self::HalfClose(..)
-                | Self::ShutNoticed(..)
-                | Self::Break(..)
-                | Self::Refuse(..)
-                | Self::Snapshot(..)
+                | Self::EarlyHalfClose(..)
+                | Self::BreakStream(..)
+                | Self::FailProposal(..)
+                | Self::InstallSnapshot(..)
                 | Self::Crash(..)
                 | Self::Elect(..)
-                | Self::OpenLate(..)
-                | Self::Absent(..)
+                | Self::ProposeLateOpen(..)
+                | Self::MarkUnreachable(..)
                 | Self::Suspend(..)
                 | Self::Expire(..)
                 | Self::Fence(..)
-                | Self::Leap
-                | Self::Silence
-                | Self::Overdue(..)
+                | Self::LongTimeJump
+                | Self::ShortTimeJump
+                | Self::CommitTimeout(..)
         )
     }
 }

@@ -13,15 +13,15 @@ pub(crate) fn drain(
     mut world: World,
     setup: &Setup,
     mut choose: impl FnMut(usize) -> usize,
-    done: &mut Vec<Action>,
+    trace: &mut Vec<Action>,
 ) -> Result<(), String> {
     for _ in 0..STEPS_MAX {
-        let actions = world.actions(setup, true);
+        let actions = world.enabled_actions(setup, true);
         if actions.is_empty() {
-            return world.at_rest();
+            return world.check_quiescent();
         }
         let action = actions[choose(actions.len())];
-        done.push(action);
+        trace.push(action);
         world.step(action, setup)?;
     }
     Err(format!("RESTLESS: no rest after {STEPS_MAX} steps"))

@@ -8,28 +8,28 @@
 //! Source: design 3, 5, 6 and 7.
 
 mod action;
+mod apply;
 mod drain;
 mod exhaustive;
-mod law;
-mod lead;
+mod invariants;
+mod leader;
 mod mutations;
-mod promises;
-mod rest;
+mod quiescence;
 mod rule;
 mod scenarios;
 mod setup;
-mod shared;
+mod shared_table;
 mod step;
 mod trace;
 mod walk;
 mod world;
 
 pub use action::Action;
-pub use exhaustive::{Explored, explore};
-pub use mutations::{Caught, catch};
+pub use exhaustive::{SearchResult, explore};
+pub use mutations::{MutationResult, run_mutation};
 pub use rule::Rule;
 pub use scenarios::{Scenario, scenarios};
-pub use setup::{CLIENTS, Faults, NODES, Setup, Word};
-pub use trace::{Violation, kind_of};
-pub use walk::{Walked, setup_of, walk};
+pub use setup::{CLIENTS, FaultBudget, NODES, ScriptCommand, Setup};
+pub use trace::{Violation, violation_kind};
+pub use walk::{WalkResult, setup_for_seed, walk};
 pub use world::World;

@@ -3,54 +3,54 @@ use std::time::{Duration, Instant};
 use super::{Rule, Violation, explore, scenarios, walk};
 
 /// How the loss of a rule was noticed.
-pub struct Caught {
+pub struct MutationResult {
     /// The rule that was dropped.
     pub rule: Rule,
     /// `walk` or the scenario, if it was noticed at all.
-    pub by: Option<String>,
+    pub caught_by: Option<String>,
     /// The seed of the walk, if it was one.
     pub seed: Option<u64>,
     /// Walks or states that it took.
-    pub tries: u64,
+    pub attempts: u64,
     /// Steps that it took.
     pub steps: u64,
     /// How long it took.
-    pub took: Duration,
+    pub elapsed: Duration,
     /// What was broken.
     pub violation: Option<Violation>,
 }
 
 /// Drops a rule and looks for what comes of it: by walks for `time`, then in every scenario for as
 /// long.
-pub fn catch(rule: Rule, seed: u64, time: Duration) -> Caught {
-    let begin = Instant::now();
-    let walked = walk(seed, Some(rule), u64::MAX, time);
-    let mut caught = Caught {
+pub fn run_mutation(rule: Rule, seed: u64, time_limit: Duration) -> MutationResult {
+    let start = Instant::now();
+    let walk_result = walk(seed, Some(rule), u64::MAX, time_limit);
+    let mut result = MutationResult {
         rule,
-        by: None,
+        caught_by: None,
         seed: None,
-        tries: walked.walks,
-        steps: walked.steps,
-        took: begin.elapsed(),
+        attempts: walk_result.walks,
+        steps: walk_result.steps,
+        elapsed: start.elapsed(),
         violation: None,
     };
-    if let Some((seed, violation)) = walked.violation {
-        caught.by = Some("walk".to_owned());
-        caught.seed = Some(seed);
-        caught.violation = Some(violation);
-        return caught;
+    if let Some((seed, violation)) = walk_result.violation {
+        result.caught_by = Some("walk".to_owned());
+        result.seed = Some(seed);
+        result.violation = Some(violation);
+        return result;
     }
     for mut scenario in scenarios() {
-        scenario.setup.dropped = Some(rule);
-        let explored = explore(&scenario.setup, usize::MAX, time);
-        if explored.violation.is_some() {
-            caught.by = Some(scenario.name.to_owned());
-            caught.tries = explored.states as u64;
-            caught.steps = explored.steps as u64;
-            caught.violation = explored.violation;
+        scenario.setup.dropped_rule = Some(rule);
+        let search = explore(&scenario.setup, usize::MAX, time_limit);
+        if search.violation.is_some() {
+            result.caught_by = Some(scenario.name.to_owned());
+            result.attempts = search.states as u64;
+            result.steps = search.steps as u64;
+            result.violation = search.violation;
             break;
         }
     }
-    caught.took = begin.elapsed();
-    caught
+    result.elapsed = start.elapsed();
+    result
 }

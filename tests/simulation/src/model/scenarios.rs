@@ -1,6 +1,6 @@
 use super::{
-    Faults, Setup,
-    setup::Word::{self, Delete, Poll, Put, Release, Reserve, ReserveJob, Use},
+    FaultBudget, Setup,
+    setup::ScriptCommand::{self, Delete, Poll, Put, Release, Reserve, ReserveJob, Use},
 };
 
 /// A small world that is explored to its end.
@@ -14,227 +14,233 @@ pub struct Scenario {
 /// Everything that two nodes can do to each other with one or two commands a client and one or two
 /// things going wrong, by what goes wrong.
 pub fn scenarios() -> Vec<Scenario> {
-    let none = Faults::default();
+    let no_faults = FaultBudget::default();
     vec![
         scenario(
             "election-and-break",
             [&[Put], &[], &[Reserve], &[]],
-            Faults {
+            FaultBudget {
                 elections: 1,
-                breaks: 1,
-                ..none
+                stream_breaks: 1,
+                ..no_faults
             },
         ),
         scenario(
             "two-elections",
             [&[], &[], &[Put, Put], &[]],
-            Faults {
+            FaultBudget {
                 elections: 2,
-                breaks: 1,
-                ..none
+                stream_breaks: 1,
+                ..no_faults
             },
         ),
         scenario(
             "refused-and-broken",
             [&[], &[], &[Put, Put, Put], &[]],
-            Faults {
-                refusals: 1,
-                breaks: 1,
-                ..none
+            FaultBudget {
+                failed_proposals: 1,
+                stream_breaks: 1,
+                ..no_faults
             },
         ),
         scenario(
             "refused-together",
             [&[Put], &[], &[Put, Put], &[]],
-            Faults {
-                refusals: 1,
-                ..none
+            FaultBudget {
+                failed_proposals: 1,
+                ..no_faults
             },
         ),
         scenario(
             "refused-in-the-log",
             [&[], &[], &[Put, Reserve], &[]],
-            Faults {
-                refusals: 1,
+            FaultBudget {
+                failed_proposals: 1,
                 elections: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "behind-a-wait",
             [&[], &[], &[Reserve, Poll, Put], &[Put]],
-            Faults {
-                hang_ups: 1,
-                leaps: 1,
-                ..none
+            FaultBudget {
+                disconnects: 1,
+                long_jumps: 1,
+                ..no_faults
             },
         ),
         scenario(
             "half-close-and-snapshot",
             [&[Put], &[], &[Reserve, Reserve], &[]],
-            Faults {
+            FaultBudget {
                 half_closes: 1,
                 snapshots: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "half-close-of-a-pipeline",
             [&[], &[], &[Reserve, Reserve, Put], &[Put]],
-            Faults {
+            FaultBudget {
                 half_closes: 1,
-                leaps: 1,
-                ..none
+                long_jumps: 1,
+                ..no_faults
             },
         ),
         scenario(
             "crash-and-lease",
             [&[Put], &[], &[Reserve], &[]],
-            Faults {
+            FaultBudget {
                 crashes: 1,
-                absences: 1,
+                unreachable_nodes: 1,
                 expiries: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "crash-and-election",
             [&[], &[], &[Put], &[]],
-            Faults {
+            FaultBudget {
                 crashes: 1,
                 elections: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "fence-lease-and-late-open",
             [&[], &[], &[Put, Reserve], &[]],
-            Faults {
+            FaultBudget {
                 fences: 1,
-                absences: 1,
+                unreachable_nodes: 1,
                 expiries: 1,
                 late_opens: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "fence-election-and-late-open",
             [&[], &[], &[Put], &[]],
-            Faults {
+            FaultBudget {
                 fences: 1,
                 elections: 1,
                 late_opens: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "ttr-and-release",
             [&[Put, Delete(1)], &[], &[Reserve, Release(1)], &[]],
-            Faults { leaps: 1, ..none },
+            FaultBudget {
+                long_jumps: 1,
+                ..no_faults
+            },
         ),
         scenario(
             "suspended-and-expired",
             [&[Put], &[], &[Reserve], &[]],
-            Faults {
-                absences: 1,
+            FaultBudget {
+                unreachable_nodes: 1,
                 suspensions: 1,
                 expiries: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "suspended-twice",
             [&[Put], &[], &[Reserve], &[]],
-            Faults {
-                absences: 2,
+            FaultBudget {
+                unreachable_nodes: 2,
                 suspensions: 2,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "suspended-and-taken-back",
             [&[Put], &[Reserve], &[Reserve], &[]],
-            Faults {
-                absences: 1,
+            FaultBudget {
+                unreachable_nodes: 1,
                 suspensions: 1,
-                silences: 1,
-                ..none
+                short_jumps: 1,
+                ..no_faults
             },
         ),
         scenario(
             "gone-before-the-job",
             [&[Put], &[], &[Reserve], &[Reserve]],
-            Faults {
-                hang_ups: 1,
+            FaultBudget {
+                disconnects: 1,
                 half_closes: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "suspended-and-elected",
             [&[Put], &[], &[Reserve, ReserveJob(1)], &[]],
-            Faults {
-                absences: 1,
+            FaultBudget {
+                unreachable_nodes: 1,
                 suspensions: 1,
                 elections: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "takeover-after-a-crash",
             [&[Delete(1), Put], &[], &[Put, ReserveJob(1)], &[]],
-            Faults { crashes: 1, ..none },
+            FaultBudget {
+                crashes: 1,
+                ..no_faults
+            },
         ),
         scenario(
             "takeover-while-suspended",
             [&[ReserveJob(1)], &[], &[Put, ReserveJob(1), Delete(1)], &[]],
-            Faults {
-                absences: 1,
+            FaultBudget {
+                unreachable_nodes: 1,
                 suspensions: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "tube-references",
             [&[], &[], &[Reserve, Use], &[Use]],
-            Faults {
-                hang_ups: 2,
+            FaultBudget {
+                disconnects: 2,
                 snapshots: 1,
-                ..none
+                ..no_faults
             },
         ),
         scenario(
             "polls",
             [&[Put], &[], &[Poll, Put], &[]],
-            Faults {
+            FaultBudget {
                 elections: 1,
-                breaks: 1,
-                ..none
+                stream_breaks: 1,
+                ..no_faults
             },
         ),
         scenario(
             "no-leader-in-time",
             [&[], &[], &[Put, Reserve], &[]],
-            Faults {
+            FaultBudget {
                 elections: 1,
-                overdue: 1,
-                ..none
+                commit_timeouts: 1,
+                ..no_faults
             },
         ),
     ]
 }
 
 /// Scripts are those of both clients of the first node, then of the second.
-fn scenario(name: &'static str, scripts: [&[Word]; 4], faults: Faults) -> Scenario {
-    let [a, b, c, d] = scripts.map(<[Word]>::to_vec);
+fn scenario(name: &'static str, scripts: [&[ScriptCommand]; 4], faults: FaultBudget) -> Scenario {
+    let [a, b, c, d] = scripts.map(<[ScriptCommand]>::to_vec);
     Scenario {
         name,
         setup: Setup {
             scripts: [[a, b], [c, d]],
             faults,
-            pipeline: 3,
-            log: 4,
-            dropped: None,
+            unanswered_max: 3,
+            uncommitted_max: 4,
+            dropped_rule: None,
         },
     }
 }

@@ -14,13 +14,13 @@ pub(crate) const TIMEOUT_BASE: u32 = 10_000;
 /// How far apart those of two commands are. Who asks again after a while asks for less time.
 pub(crate) const TIMEOUT_STEP: u32 = 1_000;
 /// A silence that is longer than any delivery lease, in milliseconds.
-pub(crate) const SILENCE_MS: u64 = 1_000;
+pub(crate) const SHORT_JUMP_MS: u64 = 1_000;
 /// Longer than any TTR or time-out of a world, in milliseconds.
-pub(crate) const LEAP_MS: u64 = 100_000_000;
+pub(crate) const LONG_JUMP_MS: u64 = 100_000_000;
 
 /// What a client says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Word {
+pub enum ScriptCommand {
     /// A put.
     Put,
     /// A reserve that may park.
@@ -39,7 +39,7 @@ pub enum Word {
     Quit,
 }
 
-impl Word {
+impl ScriptCommand {
     /// The request; as the client's command number `index`, which it carries where there is room.
     pub(crate) fn request(self, node: usize, client: usize, index: usize) -> Request {
         match self {
@@ -77,23 +77,23 @@ pub(crate) fn other_tube() -> TubeName {
 }
 
 /// The session of an origin's own commands.
-pub(crate) const NOBODY: ConnectionId = ConnectionId(0);
+pub(crate) const NO_CONNECTION: ConnectionId = ConnectionId(0);
 
 /// How often each fault may happen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Faults {
+pub struct FaultBudget {
     /// Elections although there is a leader.
     pub elections: u8,
     /// Crashes of a node.
     pub crashes: u8,
     /// Breaks of a stream.
-    pub breaks: u8,
+    pub stream_breaks: u8,
     /// Proposals that fail, in the log or not.
-    pub refusals: u8,
+    pub failed_proposals: u8,
     /// Snapshots that replace a node's state.
     pub snapshots: u8,
     /// Times that a leader loses sight of an origin.
-    pub absences: u8,
+    pub unreachable_nodes: u8,
     /// Suspensions of an absent origin.
     pub suspensions: u8,
     /// Expiries of an absent origin.
@@ -101,37 +101,37 @@ pub struct Faults {
     /// Fences for want of a leader.
     pub fences: u8,
     /// Leaps of time, over all TTRs and time-outs.
-    pub leaps: u8,
+    pub long_jumps: u8,
     /// Moments that last longer than a delivery lease.
-    pub silences: u8,
+    pub short_jumps: u8,
     /// Disconnects.
-    pub hang_ups: u8,
+    pub disconnects: u8,
     /// Half-closes, whether the input is used up or not.
     pub half_closes: u8,
     /// Late OpenOrigins.
     pub late_opens: u8,
     /// Commit time-outs on a node.
-    pub overdue: u8,
+    pub commit_timeouts: u8,
 }
 
 /// A small world to be explored.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Setup {
     /// What each client of each node says.
-    pub scripts: [[Vec<Word>; CLIENTS]; NODES],
+    pub scripts: [[Vec<ScriptCommand>; CLIENTS]; NODES],
     /// What may go wrong.
-    pub faults: Faults,
+    pub faults: FaultBudget,
     /// Commands of one client that may be unanswered.
-    pub pipeline: usize,
+    pub unanswered_max: usize,
     /// Entries of one node that may be uncommitted.
-    pub log: usize,
+    pub uncommitted_max: usize,
     /// The rule that is dropped, if any.
-    pub dropped: Option<Rule>,
+    pub dropped_rule: Option<Rule>,
 }
 
 impl Setup {
     pub(crate) fn drops(&self, rule: Rule) -> bool {
-        self.dropped == Some(rule)
+        self.dropped_rule == Some(rule)
     }
 
     /// Whether nothing can happen to sessions of that node.

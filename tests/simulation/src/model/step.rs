@@ -1,19 +1,19 @@
 use std::sync::Arc;
 
-use trellis_node::model::{ModelDeliveries, ModelOrigin};
+use trellis_node::model::{ModelDeliveryLeases, ModelSessionTable};
 use trellis_queue::{Event, LeaderCommand};
-use trellis_rpc::queue::check_batch;
+use trellis_rpc::codec::check_batch;
 use trellis_types::SessionId;
 
 use super::{
     Action, Rule,
     setup::{NODES, Setup},
-    shared::Shared,
-    world::{Client, Stream, World, beginning, origin_id},
+    shared_table::SharedTable,
+    world::{Client, Stream, World, incarnation_id, start_instant},
 };
 
 /// How long a command may wait, and a little more, in milliseconds.
-const OVERDUE_MS: u64 = 6_000;
+const PAST_COMMIT_TIMEOUT_MS: u64 = 6_000;
 
 impl World {
     /// Lets something happen.
@@ -23,189 +23,204 @@ impl World {
     /// The promise that is broken by it.
     pub fn step(&mut self, action: Action, setup: &Setup) -> Result<(), String> {
         match action {
-            Action::Say(node, client) => self.say(node, client, setup),
-            Action::HangUp(node, client) => {
-                self.left.hang_ups -= 1;
-                let this = &mut self.nodes[node];
-                if let Some(id) = this.clients[client].connection.take()
-                    && let Some(origin) = &mut this.origin
+            Action::SendCommand(node, client) => self.send_command(node, client, setup),
+            Action::Disconnect(node, client) => {
+                self.faults_left.disconnects -= 1;
+                let node_state = &mut self.nodes[node];
+                if let Some(id) = node_state.clients[client].connection.take()
+                    && let Some(table) = &mut node_state.table
                 {
-                    origin.disconnect(id);
+                    table.disconnect(id);
                 }
-                this.clients[client].gone = true;
+                node_state.clients[client].departed = true;
             }
             Action::HalfClose(node, client) => self.half_close(node, client, true),
-            Action::ShutNoticed(node, client) => self.half_close(node, client, false),
-            Action::Hand(node) => self.hand(node),
+            Action::EarlyHalfClose(node, client) => self.half_close(node, client, false),
+            Action::SendBatch(node) => self.send_batch(node),
             Action::OpenStream(node, leader) => self.open_stream(node, leader, setup),
-            Action::Break(node) => {
-                self.left.breaks -= 1;
+            Action::BreakStream(node) => {
+                self.faults_left.stream_breaks -= 1;
                 self.end_stream(node);
             }
-            Action::NoticeEnd(node) => self.end_stream(node),
-            Action::Take(node, place) => self.take(node, place),
-            Action::StreamClosed(node, place) => {
-                let stream = self.nodes[node].streams.remove(place);
-                if let Some(lead) = &mut self.nodes[stream.leader].leads {
-                    lead.merger.close(stream.origin);
+            Action::NodeClosesStream(node) => self.end_stream(node),
+            Action::AcceptBatch(node, position) => self.accept_batch(node, position),
+            Action::LeaderClosesStream(node, position) => {
+                let stream = self.nodes[node].streams.remove(position);
+                if let Some(leadership) = &mut self.nodes[stream.leader].leadership {
+                    leadership.batcher.close(stream.incarnation);
                 }
             }
             Action::Propose(leader) => {
                 self.propose(leader);
             }
-            Action::Refuse(leader, kept) => self.refuse(leader, kept, setup),
-            Action::EndDoubtful(leader) => self.end_doubtful(leader),
+            Action::FailProposal(leader, kept) => self.fail_proposal(leader, kept, setup),
+            Action::ResetStreams(leader) => self.reset_streams(leader),
             Action::Commit(leader) => self.commit(leader, setup)?,
             Action::Apply(node) => self.apply(node, setup)?,
-            Action::Snapshot(node, entries) => self.snapshot(node, entries, setup),
+            Action::InstallSnapshot(node, entries) => self.install_snapshot(node, entries, setup),
             Action::Crash(node) => self.crash(node),
             Action::Restart(node) => self.restart(node, setup),
             Action::Elect(node, source, kept) => self.elect(node, source, kept),
-            Action::TakeOffice(leader) => {
-                let this = &mut self.nodes[leader];
-                if let Some(lead) = &mut this.leads {
-                    lead.leads = true;
-                    lead.deliveries = ModelDeliveries::new(this.machine.now(), this.applied as u64);
+            Action::StartServing(leader) => {
+                let node_state = &mut self.nodes[leader];
+                if let Some(leadership) = &mut node_state.leadership {
+                    leadership.serving = true;
+                    leadership.leases = ModelDeliveryLeases::new(
+                        node_state.machine.now(),
+                        node_state.applied as u64,
+                    );
                 }
             }
             Action::StepDown(leader) => self.step_down(leader),
-            Action::Open(leader, node) => {
-                let living = self.nodes[node]
+            Action::ProposeOpen(leader, node) => {
+                let served_stream = self.nodes[node]
                     .streams
                     .iter()
                     .find(|stream| stream.leader == leader && self.is_served(stream));
-                if let Some(origin) = living.map(|stream| stream.origin) {
-                    self.lead(leader, LeaderCommand::OpenOrigin(origin));
+                if let Some(table) = served_stream.map(|stream| stream.incarnation) {
+                    self.propose_command(leader, LeaderCommand::OpenIncarnation(table));
                 }
             }
-            Action::OpenLate(leader, node, run) => {
-                self.left.late_opens -= 1;
-                self.lead(leader, LeaderCommand::OpenOrigin(origin_id(node, run)));
+            Action::ProposeLateOpen(leader, node, epoch) => {
+                self.faults_left.late_opens -= 1;
+                self.propose_command(
+                    leader,
+                    LeaderCommand::OpenIncarnation(incarnation_id(node, epoch)),
+                );
             }
-            Action::Present(leader, node) => self.set_present(leader, node, true),
-            Action::Absent(leader, node) => {
-                self.left.absences -= 1;
-                self.set_present(leader, node, false);
+            Action::MarkLive(leader, node) => self.set_live(leader, node, true),
+            Action::MarkUnreachable(leader, node) => {
+                self.faults_left.unreachable_nodes -= 1;
+                self.set_live(leader, node, false);
             }
             Action::Suspend(leader, node) => {
-                self.left.suspensions -= 1;
-                self.give_up(leader, node, LeaderCommand::SuspendOrigin);
+                self.faults_left.suspensions -= 1;
+                self.suspend_or_expire(leader, node, LeaderCommand::SuspendIncarnation);
             }
             Action::Resume(leader, node) => self.resume(leader, node),
             Action::Expire(leader, node) => {
-                self.left.expiries -= 1;
-                self.give_up(leader, node, LeaderCommand::ExpireOrigin);
+                self.faults_left.expiries -= 1;
+                self.suspend_or_expire(leader, node, LeaderCommand::ExpireIncarnation);
             }
-            Action::TellEnded(_, node) => {
-                self.nodes[node].excused = true;
+            Action::ReportEnded(_, node) => {
+                self.nodes[node].may_fence = true;
                 self.fence(node);
             }
             Action::Fence(node) => {
-                self.left.fences -= 1;
-                self.nodes[node].excused = true;
+                self.faults_left.fences -= 1;
+                self.nodes[node].may_fence = true;
                 self.fence(node);
             }
-            Action::Leap => {
-                self.left.leaps -= 1;
-                self.leaps += 1;
+            Action::LongTimeJump => {
+                self.faults_left.long_jumps -= 1;
+                self.long_jumps += 1;
             }
-            Action::Silence => {
-                self.left.silences -= 1;
-                self.silences += 1;
+            Action::ShortTimeJump => {
+                self.faults_left.short_jumps -= 1;
+                self.short_jumps += 1;
             }
-            Action::Lease(leader, node) => self.lease(leader, node, setup),
-            Action::Tick(leader) => self.lead(leader, LeaderCommand::Tick),
-            Action::Overdue(node) => {
-                self.left.overdue -= 1;
-                let this = &mut self.nodes[node];
-                this.now += OVERDUE_MS;
-                if let Some(origin) = &mut this.origin {
-                    origin.overdue(this.now);
+            Action::GrantLease(leader, node) => self.grant_lease(leader, node, setup),
+            Action::Tick(leader) => self.propose_command(leader, LeaderCommand::Tick),
+            Action::CommitTimeout(node) => {
+                self.faults_left.commit_timeouts -= 1;
+                let node_state = &mut self.nodes[node];
+                node_state.now += PAST_COMMIT_TIMEOUT_MS;
+                if let Some(table) = &mut node_state.table {
+                    table.check_timeouts(node_state.now);
                 }
             }
-            Action::Ask(node) => {
-                let index = self.length();
-                for asked in &mut self.nodes[node].polls {
-                    asked.index.get_or_insert(index);
+            Action::RequestReadIndex(node) => {
+                let read_index = self.log_len();
+                for poll in &mut self.nodes[node].polls {
+                    poll.read_index.get_or_insert(read_index);
                 }
             }
-            Action::Look(node) => self.look(node, setup)?,
+            Action::CompletePolls(node) => self.complete_polls(node, setup)?,
             Action::HolderExists(node, claim) | Action::HolderGone(node, claim) => {
-                let this = &mut self.nodes[node];
-                if let Some(origin) = &mut this.origin {
-                    origin.decide_claim(
+                let node_state = &mut self.nodes[node];
+                if let Some(table) = &mut node_state.table {
+                    table.resolve_claim(
                         claim,
                         matches!(action, Action::HolderExists(..)),
-                        this.now,
+                        node_state.now,
                     );
                 }
             }
         }
         for node in 0..NODES {
-            self.settle(node, setup)?;
+            self.run_effects(node, setup)?;
         }
         self.trim();
         Ok(())
     }
 
-    fn say(&mut self, node: usize, client: usize, setup: &Setup) {
-        let this = &mut self.nodes[node];
-        let Some(origin) = &mut this.origin else {
+    fn send_command(&mut self, node: usize, client: usize, setup: &Setup) {
+        let node_state = &mut self.nodes[node];
+        let Some(table) = &mut node_state.table else {
             return;
         };
-        let state = &mut this.clients[client];
-        let id = match state.connection {
+        let client_state = &mut node_state.clients[client];
+        let id = match client_state.connection {
             Some(id) => id,
             None => {
-                let (Some(id), Some(own)) = (origin.connect(), origin.open()) else {
+                let (Some(id), Some(incarnation)) = (table.connect(), table.open_incarnation())
+                else {
                     return;
                 };
                 let session = SessionId {
-                    origin: own,
+                    incarnation,
                     connection: id,
                 };
-                Arc::make_mut(&mut self.promises).connected(session, node, client, state.said);
-                *state = Client {
+                Arc::make_mut(&mut self.checker).on_connected(
+                    session,
+                    node,
+                    client,
+                    client_state.sent,
+                );
+                *client_state = Client {
                     connection: Some(id),
-                    said: state.said,
+                    sent: client_state.sent,
                     ..Client::default()
                 };
                 id
             }
         };
-        let word = setup.scripts[node][client][state.said];
-        let request = word.request(node, client, state.said);
-        state.said += 1;
-        state.unanswered += 1;
-        origin.submit(id, request.into(), this.now);
+        let command = setup.scripts[node][client][client_state.sent];
+        let request = command.request(node, client, client_state.sent);
+        client_state.sent += 1;
+        client_state.unanswered += 1;
+        table.submit(id, request.into(), node_state.now);
     }
 
-    fn half_close(&mut self, node: usize, client: usize, over: bool) {
-        let this = &mut self.nodes[node];
-        let state = &mut this.clients[client];
-        let (Some(origin), Some(id)) = (&mut this.origin, state.connection) else {
+    fn half_close(&mut self, node: usize, client: usize, input_ended: bool) {
+        let node_state = &mut self.nodes[node];
+        let client_state = &mut node_state.clients[client];
+        let (Some(table), Some(id)) = (&mut node_state.table, client_state.connection) else {
             return;
         };
-        if !state.half {
-            self.left.half_closes -= 1;
+        if !client_state.half_closed {
+            self.faults_left.half_closes -= 1;
         }
-        state.half = true;
-        state.over = over;
-        match over {
-            true => origin.half_closed(id, this.now),
-            false => origin.hung_up(id, this.now),
+        client_state.half_closed = true;
+        client_state.input_ended = input_ended;
+        match input_ended {
+            true => table.on_input_ended(id, node_state.now),
+            false => table.on_hang_up(id, node_state.now),
         }
     }
 
-    fn hand(&mut self, node: usize) {
-        let this = &mut self.nodes[node];
-        let Some(origin) = &mut this.origin else {
+    fn send_batch(&mut self, node: usize) {
+        let node_state = &mut self.nodes[node];
+        let Some(table) = &mut node_state.table else {
             return;
         };
-        if let Some(batch) = origin.hand()
-            && let Some(stream) = this.streams.iter_mut().find(|stream| stream.written)
+        if let Some(batch) = table.send_next()
+            && let Some(stream) = node_state
+                .streams
+                .iter_mut()
+                .find(|stream| stream.sender_open)
         {
-            stream.messages.push_back(batch);
+            stream.batches.push_back(batch);
         }
     }
 
@@ -213,153 +228,156 @@ impl World {
         let Some(term) = self.term_of(leader) else {
             return;
         };
-        self.streams += 1;
-        let id = self.streams;
-        let this = &mut self.nodes[node];
-        let Some(origin) = &mut this.origin else {
+        self.last_stream_id += 1;
+        let id = self.last_stream_id;
+        let node_state = &mut self.nodes[node];
+        let Some(table) = &mut node_state.table else {
             return;
         };
-        let Some(own) = origin.own() else { return };
-        if setup.drops(Rule::Immutable) {
-            origin.form_batches_anew();
-        }
-        let again = match setup.drops(Rule::ResendAll) {
-            true => Vec::new(),
-            false => origin.resend(),
+        let Some(incarnation) = table.current_incarnation() else {
+            return;
         };
-        origin.awake = true;
-        let doubt = origin.doubt();
+        if setup.drops(Rule::Immutable) {
+            table.rebatch_on_resend();
+        }
+        let resent = match setup.drops(Rule::ResendAll) {
+            true => Vec::new(),
+            false => table.inflight_batches(),
+        };
+        table.forwarder_awake = true;
+        let resets_at_open = table.stream_resets();
         // The new one takes the place of the old one, if it is the same leader's.
-        this.streams
-            .retain(|old| (old.leader, old.origin) != (leader, own));
-        this.streams.push(Stream {
+        node_state
+            .streams
+            .retain(|old| (old.leader, old.incarnation) != (leader, incarnation));
+        node_state.streams.push(Stream {
             id,
             leader,
             term,
-            origin: own,
-            messages: again.into(),
-            written: true,
-            read: true,
-            doubt,
+            incarnation,
+            batches: resent.into(),
+            sender_open: true,
+            receiver_open: true,
+            resets_at_open,
         });
-        if let Some(lead) = &mut self.nodes[leader].leads {
-            lead.merger.open(own, id);
+        if let Some(leadership) = &mut self.nodes[leader].leadership {
+            leadership.batcher.open(incarnation, id);
         }
     }
 
     /// The origin writes to its stream no more.
     fn end_stream(&mut self, node: usize) {
         for stream in &mut self.nodes[node].streams {
-            stream.written = false;
+            stream.sender_open = false;
         }
         for leader in 0..NODES {
-            self.set_present(leader, node, false);
+            self.set_live(leader, node, false);
         }
     }
 
-    fn take(&mut self, node: usize, place: usize) {
-        let stream = &mut self.nodes[node].streams[place];
-        let Some((seq, batch)) = stream.messages.pop_front() else {
+    fn accept_batch(&mut self, node: usize, index: usize) {
+        let stream = &mut self.nodes[node].streams[index];
+        let Some((seq, batch)) = stream.batches.pop_front() else {
             return;
         };
-        let (leader, origin, id) = (stream.leader, stream.origin, stream.id);
-        let sound =
-            check_batch(&batch).is_ok_and(|checked| (checked.origin, checked.seq) == (origin, seq));
-        let Some(lead) = &mut self.nodes[leader].leads else {
+        let (leader, incarnation, id) = (stream.leader, stream.incarnation, stream.id);
+        let is_valid = check_batch(&batch)
+            .is_ok_and(|header| (header.incarnation, header.seq) == (incarnation, seq));
+        let Some(leadership) = &mut self.nodes[leader].leadership else {
             return;
         };
-        if !sound || !lead.merger.take(origin, id, seq, batch) {
-            lead.merger.close(origin);
-            self.nodes[node].streams[place].read = false;
+        if !is_valid || !leadership.batcher.accept(incarnation, id, seq, batch) {
+            leadership.batcher.close(incarnation);
+            self.nodes[node].streams[index].receiver_open = false;
         }
     }
 
     pub(super) fn apply(&mut self, node: usize, setup: &Setup) -> Result<(), String> {
-        let this = &mut self.nodes[node];
-        let Some(committed) = self.log.get(this.applied - self.trimmed).cloned() else {
+        let node_state = &mut self.nodes[node];
+        let Some(committed) = self.log.get(node_state.applied - self.trimmed).cloned() else {
             return Ok(());
         };
-        this.applied += 1;
-        this.machine = committed.machine.clone();
-        if let Some(origin) = &mut this.origin {
-            let own = origin.own();
-            let ends = committed
+        node_state.applied += 1;
+        node_state.machine = committed.machine.clone();
+        if let Some(table) = &mut node_state.table {
+            let incarnation = table.current_incarnation();
+            let incarnation_ended = committed
                 .events
                 .iter()
-                .any(|event| matches!(event, Event::Ended(ended) if Some(*ended) == own));
+                .any(|event| matches!(event, Event::Ended(ended) if Some(*ended) == incarnation));
             // More had been sent behind a reserve than can be put in order again.
-            let taken = committed.events.iter().any(|event| {
-                matches!(event, Event::TakenBack { session, .. } | Event::TakenOver { session, .. } if Some(session.origin) == own)
+            let lost_reservation = committed.events.iter().any(|event| {
+                matches!(event, Event::Revoked { session, .. } | Event::TakenOver { session, .. } if Some(session.incarnation) == incarnation)
             });
-            this.excused |= ends || taken;
+            node_state.may_fence |= incarnation_ended || lost_reservation;
             let (term, machine) = (committed.term, &committed.machine);
-            origin.applied(&committed.events, term, machine, this.now);
+            table.on_entry_applied(&committed.events, term, machine, node_state.now);
         }
-        self.led(node, &committed);
-        self.settle(node, setup)
+        self.on_leader_applied(node, &committed);
+        self.run_effects(node, setup)
     }
 
-    fn snapshot(&mut self, node: usize, entries: usize, setup: &Setup) {
-        self.left.snapshots -= 1;
-        let length = self.nodes[node].applied + entries;
-        let machine = self.machine_at(length);
-        let this = &mut self.nodes[node];
-        this.applied = length;
-        if let Some(origin) = &mut this.origin
+    fn install_snapshot(&mut self, node: usize, entries: usize, setup: &Setup) {
+        self.faults_left.snapshots -= 1;
+        let log_len = self.nodes[node].applied + entries;
+        let machine = self.machine_at(log_len);
+        let node_state = &mut self.nodes[node];
+        node_state.applied = log_len;
+        if let Some(table) = &mut node_state.table
             && !setup.drops(Rule::SnapshotFences)
         {
-            this.excused |= origin.open().is_some();
-            origin.replaced(&machine);
+            node_state.may_fence |= table.open_incarnation().is_some();
+            table.on_snapshot_installed(&machine);
         }
-        this.machine = machine;
+        node_state.machine = machine;
     }
 
     /// What nobody has of a process that died is gone; its state is somewhere at or behind what
     /// is committed, and replaying the log tells nobody anything.
     fn crash(&mut self, node: usize) {
-        self.left.crashes -= 1;
+        self.faults_left.crashes -= 1;
         self.end_stream(node);
         self.step_down(node);
-        let length = self.length();
-        let this = &mut self.nodes[node];
-        this.origin = None;
-        this.polls.clear();
-        this.excused = false;
-        this.applied = length;
-        this.machine = self.tip.clone();
-        for client in &mut this.clients {
-            client.lose();
+        let log_len = self.log_len();
+        let node_state = &mut self.nodes[node];
+        node_state.table = None;
+        node_state.polls.clear();
+        node_state.may_fence = false;
+        node_state.applied = log_len;
+        node_state.machine = self.committed_machine.clone();
+        for client in &mut node_state.clients {
+            client.on_connection_lost();
         }
     }
 
     fn restart(&mut self, node: usize, setup: &Setup) {
-        let this = &mut self.nodes[node];
-        let mut origin = ModelOrigin::new(beginning());
-        this.run += 1;
-        origin.opening(origin_id(node, this.run));
+        let node_state = &mut self.nodes[node];
+        let mut table = ModelSessionTable::new(start_instant());
+        node_state.epoch += 1;
+        table.begin_opening(incarnation_id(node, node_state.epoch));
         if setup.drops(Rule::OpenWhenApplied) {
-            origin.open_early();
+            table.open_early();
         }
-        this.origin = Some(Shared::new(origin));
+        node_state.table = Some(SharedTable::new(table));
     }
 
     fn fence(&mut self, node: usize) {
-        if let Some(origin) = &mut self.nodes[node].origin {
-            origin.fence();
+        if let Some(table) = &mut self.nodes[node].table {
+            table.fence();
         }
     }
 }
 
 impl Client {
     /// Its connection is gone; it may come back and say the rest of its script.
-    pub(super) fn lose(&mut self) {
+    pub(super) fn on_connection_lost(&mut self) {
         *self = Self {
             connection: None,
-            said: self.said,
+            sent: self.sent,
             unanswered: 0,
-            half: false,
-            over: false,
-            gone: self.gone || self.half,
+            half_closed: false,
+            input_ended: false,
+            departed: self.departed || self.half_closed,
         };
     }
 }

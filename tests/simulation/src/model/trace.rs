@@ -10,38 +10,39 @@ pub struct Violation {
     /// What happened, as short as it could be made.
     pub actions: Vec<Action>,
     /// The promise.
-    pub breach: String,
+    pub message: String,
 }
 
 /// The first word of a breach: breaches of one kind start with the same.
-pub fn kind_of(breach: &str) -> &str {
-    breach.split(':').next().unwrap_or(breach)
+pub fn violation_kind(message: &str) -> &str {
+    message.split(':').next().unwrap_or(message)
 }
 
 impl Violation {
     /// Leaves out whatever is not needed for a breach of the same kind.
-    pub(crate) fn shrunk(mut self) -> Self {
-        let kind = kind_of(&self.breach).to_owned();
-        let mut length = self.actions.len();
-        while length > 0 {
-            let mut at = 0;
-            let mut shorter = false;
-            while at < self.actions.len() {
-                let mut some = self.actions.clone();
-                some.drain(at..(at + length).min(some.len()));
-                match replay(&self.setup, &some) {
-                    Some((actions, breach))
-                        if kind_of(&breach) == kind && actions.len() < self.actions.len() =>
+    pub(crate) fn shrink(mut self) -> Self {
+        let kind = violation_kind(&self.message).to_owned();
+        let mut chunk_len = self.actions.len();
+        while chunk_len > 0 {
+            let mut start = 0;
+            let mut has_shrunk = false;
+            while start < self.actions.len() {
+                let mut candidate = self.actions.clone();
+                candidate.drain(start..(start + chunk_len).min(candidate.len()));
+                match replay(&self.setup, &candidate) {
+                    Some((actions, message))
+                        if violation_kind(&message) == kind
+                            && actions.len() < self.actions.len() =>
                     {
                         self.actions = actions;
-                        self.breach = breach;
-                        shorter = true;
+                        self.message = message;
+                        has_shrunk = true;
                     }
-                    _ => at += length,
+                    _ => start += chunk_len,
                 }
             }
-            if !shorter {
-                length /= 2;
+            if !has_shrunk {
+                chunk_len /= 2;
             }
         }
         self
@@ -52,25 +53,25 @@ impl Violation {
 /// breach, if there is one.
 fn replay(setup: &Setup, actions: &[Action]) -> Option<(Vec<Action>, String)> {
     let mut world = World::new(setup);
-    let mut done = Vec::new();
+    let mut trace = Vec::new();
     for action in actions {
-        if !world.actions(setup, false).contains(action)
-            && !world.actions(setup, true).contains(action)
+        if !world.enabled_actions(setup, false).contains(action)
+            && !world.enabled_actions(setup, true).contains(action)
         {
             continue;
         }
-        done.push(*action);
-        if let Err(breach) = world.step(*action, setup) {
-            return Some((done, breach));
+        trace.push(*action);
+        if let Err(message) = world.step(*action, setup) {
+            return Some((trace, message));
         }
     }
-    let breach = drain(world, setup, |_| 0, &mut done).err()?;
-    Some((done, breach))
+    let message = drain(world, setup, |_| 0, &mut trace).err()?;
+    Some((trace, message))
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.breach)?;
+        writeln!(f, "{}", self.message)?;
         for (node, scripts) in self.setup.scripts.iter().enumerate() {
             for (client, script) in scripts.iter().enumerate() {
                 if !script.is_empty() {

@@ -3,14 +3,14 @@ use std::time::{Duration, Instant};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
-    Action, Faults, Rule, Setup, Violation, Word, World,
+    Action, FaultBudget, Rule, ScriptCommand, Setup, Violation, World,
     drain::drain,
     setup::{CLIENTS, NODES},
 };
 
 /// What some walks have come to.
 #[derive(Debug)]
-pub struct Walked {
+pub struct WalkResult {
     /// How many.
     pub walks: u64,
     /// Steps of all of them.
@@ -21,131 +21,141 @@ pub struct Walked {
 
 /// Walks at random through random worlds, each walk by a seed of its own: `seed`, `seed` + 1 …
 /// Ends with the first breach, after `time`, or after `walks_max` walks.
-pub fn walk(seed: u64, dropped: Option<Rule>, walks_max: u64, time: Duration) -> Walked {
-    let begin = Instant::now();
-    let mut walked = Walked {
+pub fn walk(
+    seed: u64,
+    dropped_rule: Option<Rule>,
+    walks_max: u64,
+    time_limit: Duration,
+) -> WalkResult {
+    let start = Instant::now();
+    let mut result = WalkResult {
         walks: 0,
         steps: 0,
         violation: None,
     };
-    while walked.walks < walks_max && begin.elapsed() < time {
-        let seed = seed.wrapping_add(walked.walks);
-        let (actions, breach, setup) = one(seed, dropped);
-        walked.walks += 1;
-        walked.steps += actions.len() as u64;
-        if let Some(breach) = breach {
+    while result.walks < walks_max && start.elapsed() < time_limit {
+        let seed = seed.wrapping_add(result.walks);
+        let (actions, message, setup) = walk_once(seed, dropped_rule);
+        result.walks += 1;
+        result.steps += actions.len() as u64;
+        if let Some(message) = message {
             let violation = Violation {
                 setup,
                 actions,
-                breach,
+                message,
             };
-            walked.violation = Some((seed, violation.shrunk()));
+            result.violation = Some((seed, violation.shrink()));
             break;
         }
     }
-    walked
+    result
 }
 
 /// One walk: what happened, and the breach, if there is one.
-fn one(seed: u64, dropped: Option<Rule>) -> (Vec<Action>, Option<String>, Setup) {
-    let mut chance = StdRng::seed_from_u64(seed);
-    let setup = random_setup(&mut chance, dropped);
+fn walk_once(seed: u64, dropped_rule: Option<Rule>) -> (Vec<Action>, Option<String>, Setup) {
+    let mut random = StdRng::seed_from_u64(seed);
+    let setup = random_setup(&mut random, dropped_rule);
     let mut world = World::new(&setup);
-    let mut done = Vec::new();
-    let steps = chance.random_range(20..180);
-    let trouble = chance.random_range(3..40);
+    let mut trace = Vec::new();
+    let steps = random.random_range(20..180);
+    let fault_percent = random.random_range(3..40);
     for _ in 0..steps {
-        let actions = world.actions(&setup, false);
-        let wanted = chance.random_range(0..100) < trouble;
-        let some: Vec<Action> = actions
+        let actions = world.enabled_actions(&setup, false);
+        let wants_fault = random.random_range(0..100) < fault_percent;
+        let preferred: Vec<Action> = actions
             .iter()
             .copied()
             .filter(|action| {
-                let elects = matches!(action, Action::Elect(..)) && world.leader().is_none();
-                (action.is_progress() || elects) != wanted
+                let is_needed_election =
+                    matches!(action, Action::Elect(..)) && world.leader().is_none();
+                (action.is_normal_operation() || is_needed_election) != wants_fault
             })
             .collect();
-        let of = if some.is_empty() { &actions } else { &some };
-        let Some(action) = of.get(chance.random_range(0..of.len().max(1))) else {
+        let candidates = if preferred.is_empty() {
+            &actions
+        } else {
+            &preferred
+        };
+        let Some(action) = candidates.get(random.random_range(0..candidates.len().max(1))) else {
             break;
         };
-        done.push(*action);
-        if let Err(breach) = world.step(*action, &setup) {
-            return (done, Some(breach), setup);
+        trace.push(*action);
+        if let Err(message) = world.step(*action, &setup) {
+            return (trace, Some(message), setup);
         }
     }
-    let breach = drain(
+    let message = drain(
         world,
         &setup,
-        |count| chance.random_range(0..count),
-        &mut done,
+        |count| random.random_range(0..count),
+        &mut trace,
     )
     .err();
-    (done, breach, setup)
+    (trace, message, setup)
 }
 
 /// The world of the walk with that seed.
-pub fn setup_of(seed: u64, dropped: Option<Rule>) -> Setup {
-    random_setup(&mut StdRng::seed_from_u64(seed), dropped)
+pub fn setup_for_seed(seed: u64, dropped_rule: Option<Rule>) -> Setup {
+    random_setup(&mut StdRng::seed_from_u64(seed), dropped_rule)
 }
 
-fn random_setup(chance: &mut StdRng, dropped: Option<Rule>) -> Setup {
-    let mut scripts: [[Vec<Word>; CLIENTS]; NODES] = Default::default();
+fn random_setup(random: &mut StdRng, dropped_rule: Option<Rule>) -> Setup {
+    let mut scripts: [[Vec<ScriptCommand>; CLIENTS]; NODES] = Default::default();
     for script in scripts.iter_mut().flatten() {
-        if chance.random_range(0..5) > 0 {
-            let words = chance.random_range(1..7);
-            script.extend((0..words).map(|_| random_word(chance)));
+        if random.random_range(0..5) > 0 {
+            let len = random.random_range(1..7);
+            script.extend((0..len).map(|_| random_command(random)));
         }
     }
-    let mut some = || [0, 0, 1, 1, 2, 3][chance.random_range(0..6)];
-    let mut faults = Faults {
-        elections: some(),
-        crashes: some(),
-        breaks: some(),
-        refusals: some(),
-        snapshots: some(),
-        absences: some(),
-        suspensions: some(),
-        expiries: some(),
-        fences: some(),
-        leaps: some(),
-        silences: some(),
-        hang_ups: some(),
-        half_closes: some(),
-        late_opens: some(),
-        overdue: some(),
+    let mut random_count = || [0, 0, 1, 1, 2, 3][random.random_range(0..6)];
+    let mut faults = FaultBudget {
+        elections: random_count(),
+        crashes: random_count(),
+        stream_breaks: random_count(),
+        failed_proposals: random_count(),
+        snapshots: random_count(),
+        unreachable_nodes: random_count(),
+        suspensions: random_count(),
+        expiries: random_count(),
+        fences: random_count(),
+        long_jumps: random_count(),
+        short_jumps: random_count(),
+        disconnects: random_count(),
+        half_closes: random_count(),
+        late_opens: random_count(),
+        commit_timeouts: random_count(),
     };
     // What ends all sessions hides what else might go wrong.
-    if chance.random() {
+    if random.random() {
         faults.crashes = 0;
         faults.snapshots = 0;
     }
-    if chance.random() {
+    if random.random() {
         faults.expiries = 0;
         faults.fences = 0;
     }
-    if chance.random() {
-        faults.overdue = 0;
+    if random.random() {
+        faults.commit_timeouts = 0;
     }
     Setup {
         scripts,
         faults,
-        pipeline: chance.random_range(1..5),
-        log: chance.random_range(2..6),
-        dropped,
+        unanswered_max: random.random_range(1..5),
+        uncommitted_max: random.random_range(2..6),
+        dropped_rule,
     }
 }
 
-fn random_word(chance: &mut StdRng) -> Word {
-    let job = chance.random_range(1..5);
-    match chance.random_range(0..20) {
-        0..=5 => Word::Put,
-        6..=9 => Word::Reserve,
-        10 | 11 => Word::Poll,
-        12 | 13 => Word::Delete(job),
-        14 => Word::Release(job),
-        15 => Word::ReserveJob(job),
-        16..=18 => Word::Use,
-        _ => Word::Quit,
+fn random_command(random: &mut StdRng) -> ScriptCommand {
+    let job = random.random_range(1..5);
+    match random.random_range(0..20) {
+        0..=5 => ScriptCommand::Put,
+        6..=9 => ScriptCommand::Reserve,
+        10 | 11 => ScriptCommand::Poll,
+        12 | 13 => ScriptCommand::Delete(job),
+        14 => ScriptCommand::Release(job),
+        15 => ScriptCommand::ReserveJob(job),
+        16..=18 => ScriptCommand::Use,
+        _ => ScriptCommand::Quit,
     }
 }

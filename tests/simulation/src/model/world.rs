@@ -6,14 +6,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use trellis_node::model::{ModelDeliveries, ModelMerger, ModelOrigin, Poll};
-use trellis_queue::{Content, Entry, Event, FEATURE_LEVEL, LeaderCommand, Machine, Setting};
-use trellis_types::{ConnectionId, NodeId, OriginId, Run, Timestamp};
+use trellis_node::model::{ModelBatcher, ModelDeliveryLeases, ModelSessionTable, PendingPoll};
+use trellis_queue::{Entry, EntryContent, Event, FEATURE_LEVEL, LeaderCommand, Machine, Setting};
+use trellis_types::{ConnectionId, Epoch, IncarnationId, NodeId, Timestamp};
 
 use super::{
-    promises::Promises,
-    setup::{CLIENTS, Faults, LEAP_MS, NODES, Setup},
-    shared::Shared,
+    invariants::InvariantChecker,
+    setup::{CLIENTS, FaultBudget, LONG_JUMP_MS, NODES, Setup},
+    shared_table::SharedTable,
 };
 
 /// Everything there is at one moment: nodes, streams, the log, clients.
@@ -25,23 +25,23 @@ pub struct World {
     pub(crate) nodes: [Node; NODES],
     pub(crate) term: u64,
     /// What is committed and not applied by every node.
-    pub(crate) log: VecDeque<Arc<Committed>>,
+    pub(crate) log: VecDeque<Arc<CommittedEntry>>,
     /// How many entries came before.
     pub(crate) trimmed: usize,
     /// The machine after all of it.
-    pub(crate) tip: Arc<Machine>,
-    pub(crate) promises: Arc<Promises>,
-    pub(crate) left: Faults,
+    pub(crate) committed_machine: Arc<Machine>,
+    pub(crate) checker: Arc<InvariantChecker>,
+    pub(crate) faults_left: FaultBudget,
     /// How often time has leapt.
-    pub(crate) leaps: u64,
+    pub(crate) long_jumps: u64,
     /// How often time has gone on by more than a delivery lease.
-    pub(crate) silences: u64,
-    pub(crate) streams: u64,
+    pub(crate) short_jumps: u64,
+    pub(crate) last_stream_id: u64,
 }
 
 /// An entry in the log for ever.
-pub(crate) struct Committed {
-    pub(crate) mark: u64,
+pub(crate) struct CommittedEntry {
+    pub(crate) fingerprint: u64,
     pub(crate) term: u64,
     pub(crate) entry: Arc<Entry>,
     pub(crate) events: Vec<Event>,
@@ -51,48 +51,48 @@ pub(crate) struct Committed {
 
 /// An entry that somebody has appended.
 #[derive(Clone)]
-pub(crate) struct Appended {
+pub(crate) struct UncommittedEntry {
     pub(crate) term: u64,
     pub(crate) entry: Arc<Entry>,
-    pub(crate) mark: u64,
+    pub(crate) fingerprint: u64,
 }
 
 #[derive(Clone)]
 pub(crate) struct Node {
     /// `None` while the process is down.
-    pub(crate) origin: Option<Shared>,
-    pub(crate) run: u64,
+    pub(crate) table: Option<SharedTable>,
+    pub(crate) epoch: u64,
     /// How many entries of the log it has applied, those that are trimmed included.
     pub(crate) applied: usize,
     pub(crate) machine: Arc<Machine>,
-    pub(crate) suffix: VecDeque<Appended>,
+    pub(crate) suffix: VecDeque<UncommittedEntry>,
     /// Its suffix contradicts what is committed; it leads and does not know yet.
-    pub(crate) lost: bool,
-    pub(crate) leads: Option<Lead>,
+    pub(crate) log_diverged: bool,
+    pub(crate) leadership: Option<Leadership>,
     pub(crate) streams: Vec<Stream>,
     pub(crate) clients: [Client; CLIENTS],
-    pub(crate) polls: Vec<Asked>,
+    pub(crate) polls: Vec<WaitingPoll>,
     /// Milliseconds of its own clock.
     pub(crate) now: u64,
     /// Why its sessions may be given up: something happened that allows it.
-    pub(crate) excused: bool,
+    pub(crate) may_fence: bool,
     /// The origin that its clients' sessions are of.
-    pub(crate) last_open: OriginId,
+    pub(crate) last_open: IncarnationId,
 }
 
 /// One term, from the election on.
 #[derive(Clone)]
-pub(crate) struct Lead {
+pub(crate) struct Leadership {
     pub(crate) term: u64,
     /// All of the log before the term is applied: streams are served.
-    pub(crate) leads: bool,
-    pub(crate) merger: ModelMerger,
-    pub(crate) deliveries: ModelDeliveries,
+    pub(crate) serving: bool,
+    pub(crate) batcher: ModelBatcher,
+    pub(crate) leases: ModelDeliveryLeases,
     /// Resumes that it has proposed and not applied, and how often it had withdrawn a lease before.
-    pub(crate) resumes: Vec<(OriginId, u64)>,
-    pub(crate) present: [bool; NODES],
+    pub(crate) pending_resumes: Vec<(IncarnationId, u64)>,
+    pub(crate) live: [bool; NODES],
     /// Origins that are to be told that an entry with their batches failed.
-    pub(crate) doubt: BTreeSet<OriginId>,
+    pub(crate) streams_to_reset: BTreeSet<IncarnationId>,
 }
 
 /// A stream of batches from a node's origin to a leader.
@@ -101,57 +101,57 @@ pub(crate) struct Stream {
     pub(crate) id: u64,
     pub(crate) leader: usize,
     pub(crate) term: u64,
-    pub(crate) origin: OriginId,
-    pub(crate) messages: VecDeque<(u64, Bytes)>,
+    pub(crate) incarnation: IncarnationId,
+    pub(crate) batches: VecDeque<(u64, Bytes)>,
     /// The origin still writes to it.
-    pub(crate) written: bool,
+    pub(crate) sender_open: bool,
     /// The leader still reads it.
-    pub(crate) read: bool,
+    pub(crate) receiver_open: bool,
     /// What the origin doubted when it opened it.
-    pub(crate) doubt: u64,
+    pub(crate) resets_at_open: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Client {
     pub(crate) connection: Option<ConnectionId>,
     /// How much of its script it has said.
-    pub(crate) said: usize,
+    pub(crate) sent: usize,
     /// How much of that has no answer.
     pub(crate) unanswered: usize,
-    pub(crate) half: bool,
-    pub(crate) over: bool,
+    pub(crate) half_closed: bool,
+    pub(crate) input_ended: bool,
     /// It does not come back.
-    pub(crate) gone: bool,
+    pub(crate) departed: bool,
 }
 
 /// A poll that waits to be answered without the log.
 #[derive(Clone)]
-pub(crate) struct Asked {
-    pub(crate) poll: Poll,
+pub(crate) struct WaitingPoll {
+    pub(crate) poll: PendingPoll,
     /// How long the log was when it turned up.
-    pub(crate) since: usize,
+    pub(crate) log_len_at_start: usize,
     /// The read index, when there is one.
-    pub(crate) index: Option<usize>,
+    pub(crate) read_index: Option<usize>,
 }
 
 /// When the worlds of this process begin: moments count from here.
-pub(crate) fn beginning() -> Instant {
-    static BEGINNING: OnceLock<Instant> = OnceLock::new();
-    *BEGINNING.get_or_init(|| Instant::now() + Duration::from_secs(1_000))
+pub(crate) fn start_instant() -> Instant {
+    static START: OnceLock<Instant> = OnceLock::new();
+    *START.get_or_init(|| Instant::now() + Duration::from_secs(1_000))
 }
 
 pub(crate) fn node_id(node: usize) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
-pub(crate) fn origin_id(node: usize, run: u64) -> OriginId {
-    OriginId {
+pub(crate) fn incarnation_id(node: usize, epoch: u64) -> IncarnationId {
+    IncarnationId {
         node: node_id(node),
-        run: Run(run),
+        epoch: Epoch(epoch),
     }
 }
 
-pub(crate) fn mark_of(entry: &Entry) -> u64 {
+pub(crate) fn entry_fingerprint(entry: &Entry) -> u64 {
     let mut hash = DefaultHasher::new();
     format!("{entry:?}").hash(&mut hash);
     hash.finish()
@@ -161,54 +161,54 @@ impl World {
     /// Two nodes with open origins and streams; the first one leads.
     pub fn new(setup: &Setup) -> Self {
         let mut machine = Machine::new();
-        let raise = LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL));
-        let open = (0..NODES).map(|node| LeaderCommand::OpenOrigin(origin_id(node, 1)));
-        let open = std::iter::once(raise).chain(open).collect();
+        let set_level = LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL));
+        let open = (0..NODES).map(|node| LeaderCommand::OpenIncarnation(incarnation_id(node, 1)));
+        let open = std::iter::once(set_level).chain(open).collect();
         let outcome = machine.apply(&Entry {
-            at: Timestamp(LEAP_MS),
-            content: Content::Leader(open),
+            timestamp: Timestamp(LONG_JUMP_MS),
+            content: EntryContent::Leader(open),
         });
         let machine = Arc::new(machine);
-        let mut merger = ModelMerger::default();
+        let mut batcher = ModelBatcher::default();
         for node in 0..NODES {
-            merger.open(origin_id(node, 1), node as u64);
+            batcher.open(incarnation_id(node, 1), node as u64);
         }
         let nodes = std::array::from_fn(|node| {
-            let mut origin = ModelOrigin::new(beginning());
-            origin.opening(origin_id(node, 1));
-            origin.applied(&outcome.events, 1, &machine, 0);
-            origin.hand();
+            let mut table = ModelSessionTable::new(start_instant());
+            table.begin_opening(incarnation_id(node, 1));
+            table.on_entry_applied(&outcome.events, 1, &machine, 0);
+            table.send_next();
             Node {
-                run: 1,
+                epoch: 1,
                 applied: 0,
                 machine: machine.clone(),
                 suffix: VecDeque::new(),
-                lost: false,
-                leads: (node == 0).then(|| Lead {
+                log_diverged: false,
+                leadership: (node == 0).then(|| Leadership {
                     term: 1,
-                    leads: true,
-                    merger: merger.clone(),
-                    deliveries: ModelDeliveries::new(machine.now(), 0),
-                    resumes: Vec::new(),
-                    present: [true; NODES],
-                    doubt: BTreeSet::new(),
+                    serving: true,
+                    batcher: batcher.clone(),
+                    leases: ModelDeliveryLeases::new(machine.now(), 0),
+                    pending_resumes: Vec::new(),
+                    live: [true; NODES],
+                    streams_to_reset: BTreeSet::new(),
                 }),
                 streams: vec![Stream {
                     id: node as u64,
                     leader: 0,
                     term: 1,
-                    origin: origin_id(node, 1),
-                    messages: VecDeque::new(),
-                    written: true,
-                    read: true,
-                    doubt: origin.doubt(),
+                    incarnation: incarnation_id(node, 1),
+                    batches: VecDeque::new(),
+                    sender_open: true,
+                    receiver_open: true,
+                    resets_at_open: table.stream_resets(),
                 }],
                 clients: Default::default(),
                 polls: Vec::new(),
                 now: 0,
-                excused: false,
-                last_open: origin_id(node, 1),
-                origin: Some(Shared::new(origin)),
+                may_fence: false,
+                last_open: incarnation_id(node, 1),
+                table: Some(SharedTable::new(table)),
             }
         });
         Self {
@@ -216,17 +216,17 @@ impl World {
             term: 1,
             log: VecDeque::new(),
             trimmed: 0,
-            tip: machine,
-            promises: Arc::default(),
-            left: setup.faults,
-            leaps: 1,
-            silences: 0,
-            streams: NODES as u64,
+            committed_machine: machine,
+            checker: Arc::default(),
+            faults_left: setup.faults,
+            long_jumps: 1,
+            short_jumps: 0,
+            last_stream_id: NODES as u64,
         }
     }
 
     /// How long the log is.
-    pub(crate) fn length(&self) -> usize {
+    pub(crate) fn log_len(&self) -> usize {
         self.trimmed + self.log.len()
     }
 
@@ -236,39 +236,42 @@ impl World {
     }
 
     pub(crate) fn term_of(&self, node: usize) -> Option<u64> {
-        self.nodes[node].leads.as_ref().map(|lead| lead.term)
+        self.nodes[node]
+            .leadership
+            .as_ref()
+            .map(|leadership| leadership.term)
     }
 
     /// The stream that a node's origin writes to.
-    pub(crate) fn stream(&self, node: usize) -> Option<&Stream> {
+    pub(crate) fn current_stream(&self, node: usize) -> Option<&Stream> {
         self.nodes[node]
             .streams
             .iter()
-            .find(|stream| stream.written)
+            .find(|stream| stream.sender_open)
     }
 
     /// Whether the stream's leader still leads in its term.
     pub(crate) fn is_served(&self, stream: &Stream) -> bool {
-        stream.read
+        stream.receiver_open
             && self.nodes[stream.leader]
-                .leads
+                .leadership
                 .as_ref()
-                .is_some_and(|lead| lead.term == stream.term && lead.leads)
+                .is_some_and(|leadership| leadership.term == stream.term && leadership.serving)
     }
 
     /// The machine after so many entries of the log.
-    pub(crate) fn machine_at(&self, length: usize) -> Arc<Machine> {
-        match length.checked_sub(self.trimmed + 1) {
-            Some(place) => match self.log.get(place) {
+    pub(crate) fn machine_at(&self, len: usize) -> Arc<Machine> {
+        match len.checked_sub(self.trimmed + 1) {
+            Some(offset) => match self.log.get(offset) {
                 Some(committed) => committed.machine.clone(),
-                None => self.tip.clone(),
+                None => self.committed_machine.clone(),
             },
             // All nodes are at least so far.
             None => self
                 .nodes
                 .iter()
-                .find(|node| node.applied == length)
-                .map_or(self.tip.clone(), |node| node.machine.clone()),
+                .find(|node| node.applied == len)
+                .map_or(self.committed_machine.clone(), |node| node.machine.clone()),
         }
     }
 
@@ -276,12 +279,18 @@ impl World {
     pub fn fingerprint(&self) -> u64 {
         let mut hash = DefaultHasher::new();
         let hash = &mut hash;
-        (self.term, self.leaps, self.silences, self.left).hash(hash);
-        self.tip.digest().hash(hash);
+        (
+            self.term,
+            self.long_jumps,
+            self.short_jumps,
+            self.faults_left,
+        )
+            .hash(hash);
+        self.committed_machine.digest().hash(hash);
         for committed in &self.log {
-            committed.mark.hash(hash);
+            committed.fingerprint.hash(hash);
         }
-        self.promises.hash(hash);
+        self.checker.hash(hash);
         for node in &self.nodes {
             node.fingerprint(self, hash);
         }
@@ -291,33 +300,51 @@ impl World {
 
 impl Node {
     fn fingerprint(&self, world: &World, hash: &mut DefaultHasher) {
-        self.origin.is_some().hash(hash);
-        if let Some(origin) = &self.origin {
-            origin.mark().hash(hash);
+        self.table.is_some().hash(hash);
+        if let Some(table) = &self.table {
+            table.cached_fingerprint().hash(hash);
         }
-        (self.run, world.length() - self.applied, self.lost).hash(hash);
-        (self.now, self.excused, &self.clients).hash(hash);
+        (
+            self.epoch,
+            world.log_len() - self.applied,
+            self.log_diverged,
+        )
+            .hash(hash);
+        (self.now, self.may_fence, &self.clients).hash(hash);
         self.machine.digest().hash(hash);
         for appended in &self.suffix {
-            (appended.term, appended.mark).hash(hash);
+            (appended.term, appended.fingerprint).hash(hash);
         }
         self.suffix.len().hash(hash);
-        if let Some(lead) = &self.leads {
-            (lead.term, lead.leads, lead.present, &lead.doubt).hash(hash);
-            lead.merger.fingerprint(hash);
-            (&lead.deliveries, &lead.resumes).hash(hash);
+        if let Some(leadership) = &self.leadership {
+            (
+                leadership.term,
+                leadership.serving,
+                leadership.live,
+                &leadership.streams_to_reset,
+            )
+                .hash(hash);
+            leadership.batcher.fingerprint(hash);
+            (&leadership.leases, &leadership.pending_resumes).hash(hash);
         }
         for stream in &self.streams {
-            (stream.leader, stream.term, stream.origin).hash(hash);
-            (stream.written, stream.read, &stream.messages).hash(hash);
-            self.origin
+            (stream.leader, stream.term, stream.incarnation).hash(hash);
+            (stream.sender_open, stream.receiver_open, &stream.batches).hash(hash);
+            self.table
                 .as_ref()
-                .map(|origin| origin.doubt() == stream.doubt)
+                .map(|table| table.stream_resets() == stream.resets_at_open)
                 .hash(hash);
         }
-        for asked in &self.polls {
-            (asked.poll.key(), world.length() - asked.since).hash(hash);
-            asked.index.map(|index| world.length() - index).hash(hash);
+        for waiting in &self.polls {
+            (
+                waiting.poll.key(),
+                world.log_len() - waiting.log_len_at_start,
+            )
+                .hash(hash);
+            waiting
+                .read_index
+                .map(|index| world.log_len() - index)
+                .hash(hash);
         }
     }
 }

@@ -36,7 +36,7 @@ impl Filter {
     /// # Errors
     ///
     /// iptables can't do it.
-    pub fn lay(
+    pub fn install(
         network: &Network,
         host: u8,
         hook: Hook,
@@ -44,16 +44,16 @@ impl Filter {
         rules: &[Vec<String>],
     ) -> io::Result<Self> {
         let chain = format!("{name}-{}", hook.name());
-        let iptables = |words: &[&str]| {
-            let mut all = vec!["iptables", "-w", "5"];
-            all.extend(words);
-            network.run(host, &all)
+        let iptables = |args: &[&str]| {
+            let mut command_line = vec!["iptables", "-w", "5"];
+            command_line.extend(args);
+            network.run(host, &command_line)
         };
         iptables(&["-N", &chain])?;
         for rule in rules {
-            let mut words = vec!["-A", chain.as_str()];
-            words.extend(rule.iter().map(String::as_str));
-            iptables(&words)?;
+            let mut args = vec!["-A", chain.as_str()];
+            args.extend(rule.iter().map(String::as_str));
+            iptables(&args)?;
         }
         iptables(&["-I", hook.name(), "-j", &chain])?;
         Ok(Self { host, hook, chain })
@@ -64,11 +64,11 @@ impl Filter {
     /// # Errors
     ///
     /// iptables can't tell.
-    pub fn met(&self, network: &Network) -> io::Result<u64> {
-        let words = ["iptables", "-w", "5", "-vnxL", &self.chain];
-        let told = network.run(self.host, &words)?;
+    pub fn matched_packets(&self, network: &Network) -> io::Result<u64> {
+        let args = ["iptables", "-w", "5", "-vnxL", &self.chain];
+        let listing = network.run(self.host, &args)?;
         // Two lines of headings, then: packets, bytes, target, …
-        let counts = told
+        let counts = listing
             .lines()
             .skip(2)
             .filter_map(|line| line.split_whitespace().next()?.parse::<u64>().ok());
@@ -80,16 +80,16 @@ impl Filter {
     /// # Errors
     ///
     /// iptables can't do it.
-    pub fn lift(self, network: &Network) -> io::Result<()> {
+    pub fn remove(self, network: &Network) -> io::Result<()> {
         let chain = self.chain.as_str();
-        for words in [
+        for args in [
             &["-D", self.hook.name(), "-j", chain][..],
             &["-F", chain],
             &["-X", chain],
         ] {
-            let mut all = vec!["iptables", "-w", "5"];
-            all.extend(words);
-            network.run(self.host, &all)?;
+            let mut command_line = vec!["iptables", "-w", "5"];
+            command_line.extend(args);
+            network.run(self.host, &command_line)?;
         }
         Ok(())
     }

@@ -15,10 +15,10 @@ use tempfile::TempDir;
 use super::port::free_base_port_for;
 
 /// How long a cluster may take to form.
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long `trellis local` may take to stop before it is killed.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The trellis binary to test: `TRELLIS_BIN`, or the one that was built beside the running test.
 ///
@@ -30,12 +30,12 @@ pub fn trellis_binary() -> io::Result<PathBuf> {
         return Ok(path.into());
     }
     // target/<profile>/deps/<test> → target/<profile>/trellis
-    let test = env::current_exe()?;
-    let beside = test
+    let test_binary = env::current_exe()?;
+    let candidate = test_binary
         .parent()
         .and_then(Path::parent)
-        .map(|folder| folder.join("trellis"));
-    beside.filter(|path| path.is_file()).ok_or_else(|| {
+        .map(|dir| dir.join("trellis"));
+    candidate.filter(|path| path.is_file()).ok_or_else(|| {
         io::Error::other("no trellis binary: run `cargo build -p trellis` or set TRELLIS_BIN")
     })
 }
@@ -48,9 +48,9 @@ pub struct Cluster {
     /// Of all groups.
     nodes: u16,
     groups: u16,
-    revives: bool,
+    auto_restart: bool,
     variables: Vec<(String, String)>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Cluster {
@@ -80,7 +80,7 @@ impl Cluster {
     /// # Errors
     ///
     /// As [`Self::start`].
-    pub fn start_groups_in(
+    pub fn start_groups_with_env(
         binary: &Path,
         (groups, nodes): (u16, u16),
         variables: &[(&str, &str)],
@@ -94,7 +94,7 @@ impl Cluster {
     /// # Errors
     ///
     /// As [`Self::start`].
-    pub fn start_reviving(binary: &Path, nodes: u16) -> io::Result<Self> {
+    pub fn start_with_auto_restart(binary: &Path, nodes: u16) -> io::Result<Self> {
         Self::start_with(binary, nodes, 1, true, &[])
     }
 
@@ -103,7 +103,11 @@ impl Cluster {
     /// # Errors
     ///
     /// As [`Self::start`].
-    pub fn start_in(binary: &Path, nodes: u16, variables: &[(&str, &str)]) -> io::Result<Self> {
+    pub fn start_with_env(
+        binary: &Path,
+        nodes: u16,
+        variables: &[(&str, &str)],
+    ) -> io::Result<Self> {
         Self::start_with(binary, nodes, 1, false, variables)
     }
 
@@ -111,24 +115,24 @@ impl Cluster {
         binary: &Path,
         nodes: u16,
         groups: u16,
-        revives: bool,
+        auto_restart: bool,
         variables: &[(&str, &str)],
     ) -> io::Result<Self> {
-        let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        let variables: Vec<_> = variables.iter().map(own).collect();
+        let to_owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+        let variables: Vec<_> = variables.iter().map(to_owned).collect();
         let base_port = free_base_port_for(nodes * groups)?;
-        let folder = TempDir::with_prefix("trellis-cluster-")?;
-        let shape = (nodes, groups);
-        let local = spawn(binary, shape, base_port, revives, &variables, &folder)?;
+        let dir = TempDir::with_prefix("trellis-cluster-")?;
+        let topology = (nodes, groups);
+        let local = spawn(binary, topology, base_port, auto_restart, &variables, &dir)?;
         let mut cluster = Self {
             local,
             binary: binary.to_owned(),
             base_port,
             nodes: nodes * groups,
             groups,
-            revives,
+            auto_restart,
             variables,
-            folder,
+            dir,
         };
         cluster.wait_until_ready()?;
         Ok(cluster)
@@ -148,11 +152,11 @@ impl Cluster {
             let _ = self.kill(node);
         }
         // Their ports are free when the kernel has taken them apart to the last thread.
-        let until = Instant::now() + STOP_MAX;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         let ports = (0..self.nodes).flat_map(|node| [0, 1, 2, 3].map(|port| 10 * node + port));
         for port in ports.map(|port| self.base_port + port) {
             while TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err() {
-                if Instant::now() > until {
+                if Instant::now() > deadline {
                     return Err(io::Error::other(format!("port {port} outlives kill -9")));
                 }
                 thread::sleep(Duration::from_millis(5));
@@ -162,17 +166,17 @@ impl Cluster {
             &self.binary,
             (self.nodes / self.groups, self.groups),
             self.base_port,
-            self.revives,
+            self.auto_restart,
             &self.variables,
-            &self.folder,
+            &self.dir,
         )?;
         self.wait_until_ready()
     }
 
     fn wait_until_ready(&mut self) -> io::Result<()> {
         let stdout = self.local.stdout.take();
-        let log_path = self.folder.path().join("log");
-        let (said, hear) = mpsc::channel();
+        let log_path = self.dir.path().join("log");
+        let (sender, receiver) = mpsc::channel();
         // Reads on to the end, so that the pipe never fills up.
         thread::spawn(move || {
             for line in stdout
@@ -180,20 +184,20 @@ impl Cluster {
                 .flat_map(|out| BufReader::new(out).lines())
             {
                 let Ok(line) = line else { return };
-                let _ = said.send(line);
+                let _ = sender.send(line);
             }
         });
-        let until = Instant::now() + READY_MAX;
+        let deadline = Instant::now() + READY_TIMEOUT;
         let mut lines = Vec::new();
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            match hear.recv_timeout(left) {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            match receiver.recv_timeout(remaining) {
                 Ok(line) if line.contains("cluster ready") => return Ok(()),
                 Ok(line) => lines.push(line),
-                Err(gone) => {
+                Err(error) => {
                     let log = fs::read_to_string(&log_path).unwrap_or_default();
                     return Err(io::Error::other(format!(
-                        "the cluster is not ready ({gone}); it said {lines:#?}\n{log}"
+                        "the cluster is not ready ({error}); it said {lines:#?}\n{log}"
                     )));
                 }
             }
@@ -222,7 +226,7 @@ impl Cluster {
 
     /// The folder under which each node has its data.
     pub fn data_dir(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.dir.path().join("data")
     }
 
     /// The process of node `node`, from the file that it writes.
@@ -269,7 +273,7 @@ impl Cluster {
 
     /// What the nodes have written to standard error so far.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 }
 
@@ -285,8 +289,8 @@ impl Drop for Cluster {
         if let Some(pid) = i32::try_from(self.local.id()).ok().and_then(Pid::from_raw) {
             let _ = kill_process(pid, Signal::TERM);
         }
-        let until = Instant::now() + STOP_MAX;
-        while matches!(self.local.try_wait(), Ok(None)) && Instant::now() < until {
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while matches!(self.local.try_wait(), Ok(None)) && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(20));
         }
         if matches!(self.local.try_wait(), Ok(None)) {
@@ -304,26 +308,26 @@ fn spawn(
     binary: &Path,
     (nodes, groups): (u16, u16),
     base_port: u16,
-    revives: bool,
+    auto_restart: bool,
     variables: &[(String, String)],
-    folder: &TempDir,
+    dir: &TempDir,
 ) -> io::Result<Child> {
     let log = fs::File::options()
         .create(true)
         .append(true)
-        .open(folder.path().join("log"))?;
-    let mut local = super::without_settings(binary);
+        .open(dir.path().join("log"))?;
+    let mut local = super::clean_command(binary);
     local.envs(variables.iter().cloned());
     local.args(["local", "--nodes", &nodes.to_string()]);
     if groups > 1 {
         local.args(["--groups", &groups.to_string()]);
     }
-    if !revives {
+    if !auto_restart {
         local.arg("--no-restart");
     }
     local
         .arg("--data-dir")
-        .arg(folder.path().join("data"))
+        .arg(dir.path().join("data"))
         .args(["--base-port", &base_port.to_string()])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

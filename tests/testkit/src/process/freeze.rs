@@ -6,7 +6,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long a process may take to stop. A thread in a disk write stops only after it.
-const FREEZE_MAX: Duration = Duration::from_secs(30);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends SIGSTOP and waits until it has taken effect. The signal is asynchronous: on a busy machine, a node could
 /// otherwise still acknowledge the test's next write.
@@ -16,7 +16,7 @@ const FREEZE_MAX: Duration = Duration::from_secs(30);
 /// The process is gone or does not stop.
 pub(super) fn freeze(pid: Pid) -> io::Result<()> {
     kill_process(pid, Signal::STOP)?;
-    let deadline = Instant::now() + FREEZE_MAX;
+    let deadline = Instant::now() + FREEZE_TIMEOUT;
     while has_running_thread(pid)? {
         if Instant::now() > deadline {
             return Err(io::Error::other(format!("{pid:?} does not stop")));
@@ -29,7 +29,8 @@ pub(super) fn freeze(pid: Pid) -> io::Result<()> {
 fn has_running_thread(pid: Pid) -> io::Result<bool> {
     let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()))?;
     // A thread may exit between the two reads.
-    let mut stats = threads.filter_map(|it| fs::read_to_string(it.ok()?.path().join("stat")).ok());
+    let mut stats =
+        threads.filter_map(|entry| fs::read_to_string(entry.ok()?.path().join("stat")).ok());
     // The state follows the thread's name, which is in parentheses. `T` is stopped; `Z` and `X` have exited.
     Ok(stats.any(|stat| {
         let rest = stat.rsplit_once(") ").map_or("", |(_, rest)| rest);

@@ -9,18 +9,18 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::without_settings;
+use super::clean_command;
 
 /// How long a process may take to be gone after kill -9.
-const DEATH_MAX: Duration = Duration::from_secs(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What a node is started with.
 #[derive(Clone, Debug)]
-pub struct Launch {
+pub struct LaunchConfig {
     /// The program.
     pub binary: PathBuf,
     /// What starts the program: `ip netns exec …` for one that runs elsewhere; nothing at all for others.
-    pub starter: Vec<String>,
+    pub wrapper: Vec<String>,
     /// The node's name.
     pub name: String,
     /// Where clients connect.
@@ -41,13 +41,13 @@ pub struct Launch {
     pub variables: Vec<(String, String)>,
 }
 
-impl Launch {
+impl LaunchConfig {
     /// The binary without arguments, where the node runs and with its variables.
     pub fn command(&self) -> Command {
-        let starter = self.starter.iter().map(Path::new);
-        let mut words = starter.chain([&*self.binary]);
-        let mut command = without_settings(words.next().unwrap_or(&self.binary));
-        command.args(words).envs(self.variables.iter().cloned());
+        let wrapper = self.wrapper.iter().map(Path::new);
+        let mut argv = wrapper.chain([&*self.binary]);
+        let mut command = clean_command(argv.next().unwrap_or(&self.binary));
+        command.args(argv).envs(self.variables.iter().cloned());
         command
     }
 
@@ -56,7 +56,7 @@ impl Launch {
         let at = |port| SocketAddr::from((ip, port));
         Self {
             binary: binary.to_owned(),
-            starter: Vec::new(),
+            wrapper: Vec::new(),
             name,
             clients: at(port),
             peers: at(port + 1),
@@ -74,22 +74,22 @@ impl Launch {
 #[derive(Debug)]
 pub struct NodeProcess {
     /// What it is started with; a change counts from the next start.
-    pub launch: Launch,
+    pub launch: LaunchConfig,
     child: Option<Child>,
     /// How the last process ended.
-    ended: Option<ExitStatus>,
+    exit_status: Option<ExitStatus>,
     /// How long its log was when it was started last.
-    log_before: usize,
+    log_offset: usize,
 }
 
 impl NodeProcess {
     /// A node that is not started yet.
-    pub fn new(launch: Launch) -> Self {
+    pub fn new(launch: LaunchConfig) -> Self {
         Self {
             launch,
             child: None,
-            ended: None,
-            log_before: 0,
+            exit_status: None,
+            log_offset: 0,
         }
     }
 
@@ -99,16 +99,16 @@ impl NodeProcess {
     ///
     /// It runs already, or it can't be started.
     pub fn start(&mut self) -> io::Result<()> {
-        let runs = self.is_alive();
+        let is_running = self.is_alive();
         let launch = &self.launch;
-        if runs {
+        if is_running {
             return Err(io::Error::other(format!("{} runs already", launch.name)));
         }
         let log = fs::File::options()
             .create(true)
             .append(true)
             .open(&launch.log)?;
-        self.log_before = log.metadata()?.len() as usize;
+        self.log_offset = log.metadata()?.len() as usize;
         let mut command = launch.command();
         command
             .args(["serve", "--name", &launch.name])
@@ -127,7 +127,7 @@ impl NodeProcess {
             .stdout(Stdio::null())
             .stderr(log);
         self.child = Some(command.spawn()?);
-        self.ended = None;
+        self.exit_status = None;
         Ok(())
     }
 
@@ -138,7 +138,7 @@ impl NodeProcess {
         };
         match child.try_wait() {
             Ok(Some(status)) => {
-                self.ended = Some(status);
+                self.exit_status = Some(status);
                 self.child = None;
                 false
             }
@@ -151,7 +151,7 @@ impl NodeProcess {
         if self.is_alive() {
             return None;
         }
-        self.ended?.code()
+        self.exit_status?.code()
     }
 
     /// The process, unless it was seen to have ended.
@@ -180,7 +180,7 @@ impl NodeProcess {
     /// There is no process, or it does not go.
     pub fn kill(&mut self) -> io::Result<ExitStatus> {
         self.signal(Signal::KILL)?;
-        self.wait_for_end(DEATH_MAX)
+        self.wait_for_exit(KILL_TIMEOUT)
     }
 
     /// Waits until its process is gone; how the last one ended.
@@ -188,16 +188,16 @@ impl NodeProcess {
     /// # Errors
     ///
     /// It is still there after `bound`, or there was none.
-    pub fn wait_for_end(&mut self, bound: Duration) -> io::Result<ExitStatus> {
-        let until = Instant::now() + bound;
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
+        let deadline = Instant::now() + timeout;
         while self.is_alive() {
-            if Instant::now() > until {
-                let words = format!("{} does not end within {bound:?}", self.launch.name);
-                return Err(io::Error::other(words));
+            if Instant::now() > deadline {
+                let message = format!("{} does not end within {timeout:?}", self.launch.name);
+                return Err(io::Error::other(message));
             }
             thread::sleep(Duration::from_millis(5));
         }
-        self.ended
+        self.exit_status
             .ok_or_else(|| io::Error::other(format!("{} never ran", self.launch.name)))
     }
 
@@ -206,8 +206,8 @@ impl NodeProcess {
     /// # Errors
     ///
     /// They can't within `bound`, or the process ends; its own words are included.
-    pub fn wait_until_it_serves(&mut self, bound: Duration) -> io::Result<()> {
-        let until = Instant::now() + bound;
+    pub fn wait_until_serving(&mut self, timeout: Duration) -> io::Result<()> {
+        let deadline = Instant::now() + timeout;
         loop {
             let connected =
                 TcpStream::connect_timeout(&self.launch.clients, Duration::from_secs(1));
@@ -215,11 +215,11 @@ impl NodeProcess {
                 return Ok(());
             };
             let alive = self.is_alive();
-            if !alive || Instant::now() > until {
+            if !alive || Instant::now() > deadline {
                 let code = self.exit_code();
-                let (name, words) = (&self.launch.name, self.last_words(40));
+                let (name, log_tail) = (&self.launch.name, self.log_tail(40));
                 return Err(io::Error::other(format!(
-                    "{name} does not serve ({error}; exit code: {code:?}); it says:\n{words}"
+                    "{name} does not serve ({error}; exit code: {code:?}); it says:\n{log_tail}"
                 )));
             }
             thread::sleep(Duration::from_millis(50));
@@ -229,14 +229,14 @@ impl NodeProcess {
     /// What it has said since it was started last.
     pub fn log(&self) -> String {
         let text = fs::read(&self.launch.log).unwrap_or_default();
-        String::from_utf8_lossy(text.get(self.log_before..).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(text.get(self.log_offset..).unwrap_or_default()).into_owned()
     }
 
     /// The end of that, at most so many lines.
-    pub fn last_words(&self, lines: usize) -> String {
+    pub fn log_tail(&self, lines: usize) -> String {
         let log = self.log();
-        let all: Vec<_> = log.lines().collect();
-        all[all.len().saturating_sub(lines)..].join("\n")
+        let all_lines: Vec<_> = log.lines().collect();
+        all_lines[all_lines.len().saturating_sub(lines)..].join("\n")
     }
 }
 

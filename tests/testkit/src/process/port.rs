@@ -10,11 +10,11 @@ use crate::reservation::Reservation;
 
 /// Below the range from which the kernel takes ports for outgoing connections, so that nobody
 /// grabs one between our look and the server's bind.
-const FIRST: u16 = 20_000;
-const LAST: u16 = 32_000;
+const FIRST_PORT: u16 = 20_000;
+const LAST_PORT: u16 = 32_000;
 
 /// Ports are reserved in blocks of this size, enough for three nodes.
-const BLOCK: u16 = 30;
+const BLOCK_SIZE: u16 = 30;
 
 /// How many of its latest reservations a process keeps, so that a test that starts hundreds of servers in turn does
 /// not exhaust the range.
@@ -26,7 +26,7 @@ const RESERVATIONS_MAX: usize = 64;
 ///
 /// None is left.
 pub fn free_port() -> io::Result<u16> {
-    find(1)
+    reserve_blocks(1)
 }
 
 /// A base port for three nodes: the first of 30 ports that are reserved as by [`free_port`].
@@ -44,26 +44,26 @@ pub fn free_base_port() -> io::Result<u16> {
 ///
 /// None is left.
 pub(super) fn free_base_port_for(nodes: u16) -> io::Result<u16> {
-    find(nodes.div_ceil(3))
+    reserve_blocks(nodes.div_ceil(3))
 }
 
-fn find(blocks: u16) -> io::Result<u16> {
-    static HELD: Mutex<VecDeque<(u16, Vec<Reservation>)>> = Mutex::new(VecDeque::new());
-    let mut held = HELD.lock().unwrap_or_else(PoisonError::into_inner);
-    let count = (LAST - FIRST) / BLOCK;
+fn reserve_blocks(blocks: u16) -> io::Result<u16> {
+    static RESERVED: Mutex<VecDeque<(u16, Vec<Reservation>)>> = Mutex::new(VecDeque::new());
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let count = (LAST_PORT - FIRST_PORT) / BLOCK_SIZE;
     // Starting at the pid makes it unlikely that a test reuses the ports of one that has just ended.
-    let start = held
+    let start = reserved
         .back()
         .map_or((process::id() % u32::from(count)) as u16, |(block, _)| {
             block + 1
         });
     for block in (start..count).chain(0..start) {
-        let base = FIRST + block * BLOCK;
-        if let Some(reservations) = reserve(base, blocks)? {
-            if held.len() == RESERVATIONS_MAX {
-                held.pop_front();
+        let base = FIRST_PORT + block * BLOCK_SIZE;
+        if let Some(reservations) = try_reserve(base, blocks)? {
+            if reserved.len() == RESERVATIONS_MAX {
+                reserved.pop_front();
             }
-            held.push_back((block, reservations));
+            reserved.push_back((block, reservations));
             return Ok(base);
         }
     }
@@ -71,11 +71,11 @@ fn find(blocks: u16) -> io::Result<u16> {
 }
 
 /// Returns `None` if one of the ports is reserved or in use.
-fn reserve(base: u16, blocks: u16) -> io::Result<Option<Vec<Reservation>>> {
-    let mut ports = base..base + blocks * BLOCK;
+fn try_reserve(base: u16, blocks: u16) -> io::Result<Option<Vec<Reservation>>> {
+    let mut ports = base..base + blocks * BLOCK_SIZE;
     let reservations: Option<Vec<_>> = ports
         .clone()
-        .step_by(BLOCK.into())
+        .step_by(BLOCK_SIZE.into())
         .map(|first| Reservation::acquire(&format!("ports/{first}")))
         .collect::<io::Result<_>>()?;
     // Probe only after reserving: a probe would make the bind of another test's server fail.
@@ -85,14 +85,14 @@ fn reserve(base: u16, blocks: u16) -> io::Result<Option<Vec<Reservation>>> {
 
 /// Whether this very process listens on `port` of IPv4: somebody else may have taken it meanwhile,
 /// and would answer, too.
-pub(super) fn listens(pid: u32, port: u16) -> bool {
+pub(super) fn is_listening(pid: u32, port: u16) -> bool {
     let Ok(table) = fs::read_to_string("/proc/net/tcp") else {
         return false;
     };
-    let Ok(open) = fs::read_dir(format!("/proc/{pid}/fd")) else {
+    let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else {
         return false;
     };
-    let sockets: Vec<_> = open
+    let sockets: Vec<_> = descriptors
         .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
         .map(|link| link.to_string_lossy().into_owned())
         .collect();
@@ -116,7 +116,7 @@ mod tests {
     /// Found on a busy machine: nodes of a test had ports that the kernel gives to outgoing
     /// connections, and one was gone when its node started.
     #[test]
-    fn no_port_is_one_that_the_kernel_gives_to_outgoing_connections() {
+    fn ports_are_outside_the_ephemeral_range() {
         let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").expect("a range");
         let mut ends = range.split_whitespace().map(|end| end.parse::<u16>());
         let (Some(Ok(first)), Some(Ok(last))) = (ends.next(), ends.next()) else {
@@ -133,14 +133,17 @@ mod tests {
     #[test]
     fn ports_stay_reserved_while_nothing_listens() {
         let base = free_base_port_for(6).expect("ports");
-        for first in [base, base + BLOCK] {
-            assert!(reserve(first, 1).expect("a socket").is_none(), "{first}");
+        for first in [base, base + BLOCK_SIZE] {
+            assert!(
+                try_reserve(first, 1).expect("a socket").is_none(),
+                "{first}"
+            );
         }
     }
 
     #[test]
-    fn no_port_is_named_twice_soon() {
-        let named: Vec<u16> = (0..100)
+    fn successive_ports_are_distinct() {
+        let ports: Vec<u16> = (0..100)
             .flat_map(|_| {
                 [
                     free_port().expect("a port"),
@@ -148,7 +151,7 @@ mod tests {
                 ]
             })
             .collect();
-        let different: BTreeSet<_> = named.iter().collect();
-        assert_eq!(different.len(), named.len(), "{named:?}");
+        let distinct: BTreeSet<_> = ports.iter().collect();
+        assert_eq!(distinct.len(), ports.len(), "{ports:?}");
     }
 }

@@ -11,10 +11,10 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use super::port::{free_base_port, listens};
+use super::port::{free_base_port, is_listening};
 
 /// How long a server may take to listen.
-const STARTUP_MAX: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What to run. `-l 127.0.0.1 -p PORT` is added; a flag `-b` gets a folder of the server's own.
 #[derive(Clone, Debug)]
@@ -22,20 +22,20 @@ pub struct ServerCommand {
     /// The program.
     pub program: PathBuf,
     /// What stands before the flags: `serve`, or nothing.
-    pub first: Vec<OsString>,
+    pub leading_args: Vec<OsString>,
     /// beanstalkd's flags.
     pub flags: Vec<String>,
     /// Whether the program always keeps its data in a folder.
-    pub always_stores: bool,
+    pub always_persistent: bool,
     /// What to add for the port base (`--peer-listen` and the like need ports, too).
-    pub more: fn(port: u16) -> Vec<OsString>,
+    pub port_args: fn(port: u16) -> Vec<OsString>,
 }
 
 /// One server process on loopback, killed when dropped.
 pub struct Server {
     command: ServerCommand,
     port: u16,
-    folder: TempDir,
+    dir: TempDir,
     child: Child,
 }
 
@@ -50,16 +50,16 @@ impl Server {
         loop {
             tries += 1;
             let port = free_base_port()?;
-            let folder = TempDir::with_prefix("trellis-server-")?;
-            fs::create_dir(folder.path().join("data"))?;
-            let child = spawn(&command, port, &folder)?;
+            let dir = TempDir::with_prefix("trellis-server-")?;
+            fs::create_dir(dir.path().join("data"))?;
+            let child = spawn(&command, port, &dir)?;
             let mut server = Self {
                 command: command.clone(),
                 port,
-                folder,
+                dir,
                 child,
             };
-            match server.wait_until_it_listens() {
+            match server.wait_until_listening() {
                 Ok(()) => return Ok(server),
                 // Somebody else may have taken the port between our look and the server's bind.
                 Err(_) if tries < 3 && matches!(server.child.try_wait(), Ok(Some(_))) => {}
@@ -79,8 +79,8 @@ impl Server {
     }
 
     /// Its data folder, if it keeps one. It goes with the server.
-    pub fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
+    pub fn data_dir(&self) -> PathBuf {
+        self.dir.path().join("data")
     }
 
     /// kill -9. [`Self::restart`] brings it back.
@@ -130,19 +130,19 @@ impl Server {
         if let Some(flags) = flags {
             self.command.flags = flags.to_vec();
         }
-        self.child = spawn(&self.command, self.port, &self.folder)?;
-        self.wait_until_it_listens()
+        self.child = spawn(&self.command, self.port, &self.dir)?;
+        self.wait_until_listening()
     }
 
-    fn wait_until_it_listens(&mut self) -> io::Result<()> {
-        let until = Instant::now() + STARTUP_MAX;
-        while !listens(self.child.id(), self.port) {
-            let ended = self.child.try_wait()?;
-            if ended.is_some() || Instant::now() > until {
-                let log = fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
+    fn wait_until_listening(&mut self) -> io::Result<()> {
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        while !is_listening(self.child.id(), self.port) {
+            let exit_status = self.child.try_wait()?;
+            if exit_status.is_some() || Instant::now() > deadline {
+                let log = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
                 let program = self.command.program.display();
                 return Err(io::Error::other(format!(
-                    "{program} does not listen on {} (ended: {ended:?}); it says:\n{log}",
+                    "{program} does not listen on {} (ended: {exit_status:?}); it says:\n{log}",
                     self.address()
                 )));
             }
@@ -160,21 +160,21 @@ impl Drop for Server {
     }
 }
 
-fn spawn(command: &ServerCommand, port: u16, folder: &TempDir) -> io::Result<Child> {
+fn spawn(command: &ServerCommand, port: u16, dir: &TempDir) -> io::Result<Child> {
     let log = fs::OpenOptions::new()
         .create(true)
         .append(true)
-        .open(folder.path().join("log"))?;
-    let data = folder.path().join("data");
-    let mut process = super::without_settings(&command.program);
-    process.args(&command.first);
+        .open(dir.path().join("log"))?;
+    let data = dir.path().join("data");
+    let mut process = super::clean_command(&command.program);
+    process.args(&command.leading_args);
     process.args(["-l", "127.0.0.1", "-p", &port.to_string()]);
-    let stores = command.always_stores || command.flags.iter().any(|flag| flag == "-b");
-    if stores {
+    let is_persistent = command.always_persistent || command.flags.iter().any(|flag| flag == "-b");
+    if is_persistent {
         process.arg("-b").arg(data);
     }
     process.args(command.flags.iter().filter(|flag| *flag != "-b"));
-    process.args((command.more)(port));
+    process.args((command.port_args)(port));
     process
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)

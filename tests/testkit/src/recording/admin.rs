@@ -8,17 +8,17 @@ use std::{
 use trellis_checker::history::Record;
 use trellis_types::Timestamp;
 
-use super::{Shared, Sockets};
+use super::{RealEnvironment, RunContext};
 
 /// Between two looks at a node.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a look may take.
-const LOOK_MAX: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where a node stands.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Standing {
+pub(super) struct NodeStatus {
     pub(super) applied: u64,
     pub(super) time_ms: Option<u64>,
     pub(super) digest: Option<String>,
@@ -26,10 +26,10 @@ pub(super) struct Standing {
 }
 
 /// Asks a node's admin port where it stands.
-pub(super) fn standing(address: SocketAddr) -> io::Result<Standing> {
-    let answer = crate::admin::ask(address, "GET", "/v1/status", "", LOOK_MAX)?;
-    let status: serde_json::Value = serde_json::from_str(&answer.body)?;
-    Ok(Standing {
+pub(super) fn read_status(address: SocketAddr) -> io::Result<NodeStatus> {
+    let response = crate::admin::http_request(address, "GET", "/v1/status", "", STATUS_TIMEOUT)?;
+    let status: serde_json::Value = serde_json::from_str(&response.body)?;
+    Ok(NodeStatus {
         applied: status["applied"].as_u64().unwrap_or_default(),
         time_ms: status["time_ms"].as_u64(),
         digest: status["digest"]["value"].as_str().map(str::to_owned),
@@ -38,33 +38,36 @@ pub(super) fn standing(address: SocketAddr) -> io::Result<Standing> {
 }
 
 /// As [`standing`], asked again until it answers.
-pub(super) fn standing_within(address: SocketAddr, bound: Duration) -> Result<Standing, String> {
-    let until = Instant::now() + bound;
+pub(super) fn wait_for_status(
+    address: SocketAddr,
+    timeout: Duration,
+) -> Result<NodeStatus, String> {
+    let deadline = Instant::now() + timeout;
     loop {
-        match standing(address) {
-            Ok(standing) => return Ok(standing),
-            Err(error) if Instant::now() > until => return Err(format!("{address}: {error}")),
-            Err(_) => thread::sleep(LOOK_EVERY),
+        match read_status(address) {
+            Ok(status) => return Ok(status),
+            Err(error) if Instant::now() > deadline => return Err(format!("{address}: {error}")),
+            Err(_) => thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
 /// Records where a node stands, again and again.
-pub(super) fn sample(shared: &Shared<Sockets>, node: usize) {
-    let Some(admin) = shared.place.nodes[node].admin else {
+pub(super) fn sample_status(shared: &RunContext<RealEnvironment>, node: usize) {
+    let Some(admin) = shared.environment.nodes[node].admin else {
         return;
     };
-    while !shared.is_over() {
-        if let Ok(standing) = standing(admin) {
+    while !shared.is_stopped() {
+        if let Ok(status) = read_status(admin) {
             shared.recorder.write(&Record::Sample {
                 t: shared.now(),
                 node: shared.nodes[node].clone(),
-                applied: standing.applied,
-                now: standing.time_ms.map(Timestamp),
-                digest: standing.digest,
-                digest_at: standing.digest_at,
+                applied: status.applied,
+                now: status.time_ms.map(Timestamp),
+                digest: status.digest,
+                digest_at: status.digest_at,
             });
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }

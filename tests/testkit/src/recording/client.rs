@@ -5,29 +5,29 @@ use std::{
 
 use tokio::time::timeout;
 use trellis_checker::{
-    history::{Call, CloseSide, Reply},
+    history::{Call, ClosedBy, Reply},
     workload::Step,
 };
 
 use super::{
-    Place, Shared, Silence,
+    Environment, NoReplyError, RunContext,
     connection::Connection,
-    told::{self, PATIENCE},
+    convert::{self, REPLY_TIMEOUT},
 };
 
 /// Between tries to connect.
-const AGAIN: Duration = Duration::from_millis(30);
+const RETRY_DELAY: Duration = Duration::from_millis(30);
 
 /// A recorded client: its connection, and where it will connect next.
-pub(super) struct Client<P: Place> {
-    shared: Arc<Shared<P>>,
+pub(super) struct RecordingClient<P: Environment> {
+    shared: Arc<RunContext<P>>,
     number: u32,
     node: usize,
     connection: Option<(u64, Connection<P::Stream>)>,
 }
 
-impl<P: Place> Client<P> {
-    pub(super) fn new(shared: Arc<Shared<P>>, number: u32) -> Self {
+impl<P: Environment> RecordingClient<P> {
+    pub(super) fn new(shared: Arc<RunContext<P>>, number: u32) -> Self {
         let node = number as usize % shared.nodes.len().max(1);
         Self {
             shared,
@@ -47,7 +47,7 @@ impl<P: Place> Client<P> {
             return true;
         }
         let shared = &self.shared;
-        match Connection::open(&shared.place, self.node).await {
+        match Connection::open(&shared.environment, self.node).await {
             Ok(connection) => {
                 let name = &shared.nodes[self.node];
                 let number = shared.recorder.opened(shared.now(), self.number, name);
@@ -61,7 +61,7 @@ impl<P: Place> Client<P> {
         }
     }
 
-    pub(super) fn close(&mut self, by: CloseSide) {
+    pub(super) fn close(&mut self, by: ClosedBy) {
         if let Some((number, connection)) = self.connection.take() {
             // Stamped before: the session cannot end before the connection is closed.
             let t = self.shared.now();
@@ -71,79 +71,87 @@ impl<P: Place> Client<P> {
     }
 
     /// Asks and records. `None` if there is no answer; then there is no connection any more either.
-    pub(super) async fn ask(&mut self, call: &Call) -> Option<Reply> {
+    pub(super) async fn request(&mut self, call: &Call) -> Option<Reply> {
         let shared = self.shared.clone();
         let (number, connection) = self.connection.as_mut()?;
-        if let Err(silence) = connection.prepare(call, PATIENCE).await {
-            self.give_up(&silence);
+        if let Err(error) = connection.select_tubes(call, REPLY_TIMEOUT).await {
+            self.give_up(&error);
             return None;
         }
         let op = shared.recorder.invoked(shared.now(), *number, call.clone());
-        let answer = connection
-            .ask(told::request(call), told::patience(call))
+        let result = connection
+            .request(convert::to_request(call), convert::reply_timeout(call))
             .await;
         let t = shared.now();
-        match answer {
+        match result {
             Ok(reply) => {
-                let reply = told::reply(call, reply);
+                let reply = convert::to_history_reply(call, reply);
                 shared.recorder.replied(t, op, reply.clone());
-                shared.answered.fetch_add(1, Ordering::Relaxed);
+                shared.reply_count.fetch_add(1, Ordering::Relaxed);
                 if let Reply::Inserted { job } | Reply::Reserved { job, .. } = &reply {
-                    shared.saw(*job);
+                    shared.observe_job(*job);
                 }
                 Some(reply)
             }
-            Err(silence) => {
-                shared.recorder.unknown(t, op, &silence.words());
-                self.give_up(&silence);
+            Err(error) => {
+                shared.recorder.unknown(t, op, &error.description());
+                self.give_up(&error);
                 None
             }
         }
     }
 
-    fn give_up(&mut self, silence: &Silence) {
-        self.close(silence.side());
+    fn give_up(&mut self, error: &NoReplyError) {
+        self.close(error.close_side());
         self.next_node();
     }
 }
 
 /// Plays one client's part until the run is over.
-pub async fn play<P: Place>(shared: Arc<Shared<P>>, number: u32) {
+pub async fn run_client<P: Environment>(shared: Arc<RunContext<P>>, number: u32) {
     let mut script = shared.workload.script(number);
-    let mut client = Client::new(shared.clone(), number);
-    let mut last = None;
-    while !shared.is_over() {
+    let mut client = RecordingClient::new(shared.clone(), number);
+    let mut last_reply = None;
+    while !shared.is_stopped() {
         if !client.connect().await {
-            shared.rest(AGAIN).await;
+            shared.sleep_unless_stopped(RETRY_DELAY).await;
             continue;
         }
-        match script.next(last.take().as_ref()) {
-            Step::Rest(ms) => shared.rest(Duration::from_millis(ms.into())).await,
+        match script.next(last_reply.take().as_ref()) {
+            Step::Sleep(ms) => {
+                shared
+                    .sleep_unless_stopped(Duration::from_millis(ms.into()))
+                    .await
+            }
             Step::Reconnect => {
-                client.close(CloseSide::Client);
+                client.close(ClosedBy::Client);
                 client.next_node();
             }
-            Step::Ask(call) if call.job().is_some_and(|job| shared.may_be_managed(job)) => {}
-            Step::Ask(call) => {
-                last = client.ask(&call).await;
-                if last.is_none() {
-                    script.lost();
+            Step::Request(call) if call.job().is_some_and(|job| shared.may_be_managed(job)) => {}
+            Step::Request(call) => {
+                last_reply = client.request(&call).await;
+                if last_reply.is_none() {
+                    script.on_connection_lost();
                 }
             }
         }
     }
-    client.close(CloseSide::Client);
+    client.close(ClosedBy::Client);
 }
 
 /// Watches all tubes at one node, so that none vanishes with its pause while it is empty.
-pub async fn keep_tubes<P: Place>(shared: Arc<Shared<P>>, node: usize) {
+pub async fn keep_tubes_alive<P: Environment>(shared: Arc<RunContext<P>>, node: usize) {
     let tubes = shared.workload.profile().all_tubes();
-    while !shared.is_over() {
-        if let Ok(mut connection) = Connection::open(&shared.place, node).await
-            && connection.watch(&tubes, PATIENCE).await.is_ok()
+    while !shared.is_stopped() {
+        if let Ok(mut connection) = Connection::open(&shared.environment, node).await
+            && connection.watch(&tubes, REPLY_TIMEOUT).await.is_ok()
         {
-            while !shared.is_over() && timeout(AGAIN * 10, connection.closed()).await.is_err() {}
+            while !shared.is_stopped()
+                && timeout(RETRY_DELAY * 10, connection.wait_until_closed())
+                    .await
+                    .is_err()
+            {}
         }
-        shared.rest(AGAIN).await;
+        shared.sleep_unless_stopped(RETRY_DELAY).await;
     }
 }

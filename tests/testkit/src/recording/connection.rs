@@ -12,29 +12,32 @@ use trellis_wire::beanstalk::{
     client::{ReplyDecoder, encode_request},
 };
 
-use super::{Place, Silence, Tubes};
+use super::{Environment, NoReplyError, TubeSelection};
 
 /// How long connecting may take.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One client's connection, and what it uses and watches there.
 pub(super) struct Connection<S> {
     stream: S,
     decoder: ReplyDecoder,
-    tubes: Tubes,
+    tubes: TubeSelection,
 }
 
-fn over(error: io::Error) -> Silence {
-    Silence::Closed(error.kind().to_string())
+fn closed_error(error: io::Error) -> NoReplyError {
+    NoReplyError::Closed(error.kind().to_string())
 }
 
 impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Connection<S> {
-    pub(super) async fn open(place: &impl Place<Stream = S>, node: usize) -> io::Result<Self> {
-        let connecting = timeout(CONNECT_MAX, place.connect(node));
+    pub(super) async fn open(
+        environment: &impl Environment<Stream = S>,
+        node: usize,
+    ) -> io::Result<Self> {
+        let connecting = timeout(CONNECT_TIMEOUT, environment.connect(node));
         Ok(Self {
             stream: connecting.await.map_err(io::Error::from)??,
             decoder: ReplyDecoder::new(),
-            tubes: Tubes::default(),
+            tubes: TubeSelection::default(),
         })
     }
 
@@ -42,72 +45,82 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Connection<S> {
     pub(super) async fn send(
         &mut self,
         requests: &[Request],
-        patience: Duration,
-    ) -> Result<(), Silence> {
+        time_limit: Duration,
+    ) -> Result<(), NoReplyError> {
         let mut out = BytesMut::new();
         for request in requests {
             encode_request(request, &mut out);
         }
-        match timeout(patience, self.stream.write_all(&out)).await {
-            Ok(sent) => sent.map_err(over),
-            Err(_) => Err(Silence::Late),
+        match timeout(time_limit, self.stream.write_all(&out)).await {
+            Ok(sent) => sent.map_err(closed_error),
+            Err(_) => Err(NoReplyError::TimedOut),
         }
     }
 
     /// The next answer, within `patience`.
-    pub(super) async fn hear(&mut self, patience: Duration) -> Result<Reply, Silence> {
-        let until = Instant::now() + patience;
+    pub(super) async fn receive(&mut self, time_limit: Duration) -> Result<Reply, NoReplyError> {
+        let deadline = Instant::now() + time_limit;
         loop {
             match self.decoder.step() {
                 Some(Ok(reply)) => return Ok(reply),
-                Some(Err(bad)) => return Err(Silence::Closed(bad.to_string())),
+                Some(Err(decode_error)) => {
+                    return Err(NoReplyError::Closed(decode_error.to_string()));
+                }
                 None => {}
             }
             let mut bytes = BytesMut::with_capacity(16 * 1024);
-            match timeout_at(until, self.stream.read_buf(&mut bytes)).await {
-                Err(_) => return Err(Silence::Late),
-                Ok(Err(error)) => return Err(over(error)),
-                Ok(Ok(0)) => return Err(Silence::Closed("end of input".to_owned())),
+            match timeout_at(deadline, self.stream.read_buf(&mut bytes)).await {
+                Err(_) => return Err(NoReplyError::TimedOut),
+                Ok(Err(error)) => return Err(closed_error(error)),
+                Ok(Ok(0)) => return Err(NoReplyError::Closed("end of input".to_owned())),
                 Ok(Ok(_)) => self.decoder.feed(&bytes),
             }
         }
     }
 
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &mut self,
         request: Request,
-        patience: Duration,
-    ) -> Result<Reply, Silence> {
-        self.send(&[request], patience).await?;
-        self.hear(patience).await
+        time_limit: Duration,
+    ) -> Result<Reply, NoReplyError> {
+        self.send(&[request], time_limit).await?;
+        self.receive(time_limit).await
     }
 
     /// Says what has to be said before `call`.
-    pub(super) async fn prepare(&mut self, call: &Call, patience: Duration) -> Result<(), Silence> {
-        let first = self.tubes.before(call);
-        self.say_first(first, patience).await
+    pub(super) async fn select_tubes(
+        &mut self,
+        call: &Call,
+        time_limit: Duration,
+    ) -> Result<(), NoReplyError> {
+        let requests = self.tubes.requests_before(call);
+        self.send_tube_requests(requests, time_limit).await
     }
 
     /// Makes the connection watch exactly `tubes`.
     pub(super) async fn watch(
         &mut self,
         tubes: &[TubeName],
-        patience: Duration,
-    ) -> Result<(), Silence> {
-        let first = self.tubes.watch(tubes);
-        self.say_first(first, patience).await
+        time_limit: Duration,
+    ) -> Result<(), NoReplyError> {
+        let requests = self.tubes.watch(tubes);
+        self.send_tube_requests(requests, time_limit).await
     }
 
-    async fn say_first(&mut self, first: Vec<Request>, patience: Duration) -> Result<(), Silence> {
-        for request in first {
-            Tubes::agreed(&self.ask(request, patience).await?)?;
+    async fn send_tube_requests(
+        &mut self,
+        requests: Vec<Request>,
+        time_limit: Duration,
+    ) -> Result<(), NoReplyError> {
+        for request in requests {
+            TubeSelection::check_reply(&self.request(request, time_limit).await?)?;
         }
         Ok(())
     }
 
     /// Waits until the other side has closed.
-    pub(super) async fn closed(&mut self) {
-        let mut waste = [0; 64];
-        while !matches!(self.stream.read(&mut waste).await, Ok(0) | Err(_)) {}
+    pub(super) async fn wait_until_closed(&mut self) {
+        let mut discarded = [0; 64];
+        while !matches!(self.stream.read(&mut discarded).await, Ok(0) | Err(_)) {}
     }
 }

@@ -10,48 +10,56 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
 };
-use trellis_checker::history::{Call, CloseSide, Record, Reply};
+use trellis_checker::history::{Call, ClosedBy, Record, Reply};
 use trellis_types::{Seconds, TubeName};
 
-use super::{Place, Shared, client::Client};
+use super::{Environment, RunContext, client::RecordingClient};
 
 /// Clients that drain at the same time.
 const DRAINERS: u32 = 6;
 
 /// Kicked at once: all there are.
-const ALL: u32 = u32::MAX;
+const KICK_ALL: u32 = u32::MAX;
 
 /// Delivers and deletes everything, and records how that went. What is left, in words.
-pub async fn drain<P: Place>(shared: Arc<Shared<P>>, bound: Duration) -> Option<String> {
-    let begin = shared.now();
-    let until = Instant::now() + bound;
-    let empty = Arc::new(AtomicBool::new(false));
-    let mut takers = JoinSet::new();
+pub async fn drain<P: Environment>(
+    shared: Arc<RunContext<P>>,
+    timeout: Duration,
+) -> Option<String> {
+    let start = shared.now();
+    let deadline = Instant::now() + timeout;
+    let done = Arc::new(AtomicBool::new(false));
+    let mut drainers = JoinSet::new();
     for number in 0..DRAINERS {
-        takers.spawn(take(shared.clone(), number, until, empty.clone()));
+        drainers.spawn(reserve_and_delete(
+            shared.clone(),
+            number,
+            deadline,
+            done.clone(),
+        ));
     }
-    let left = supervise(&shared, until).await;
-    empty.store(true, Ordering::Relaxed);
-    while takers.join_next().await.is_some() {}
+    let remaining = supervise(&shared, deadline).await;
+    done.store(true, Ordering::Relaxed);
+    while drainers.join_next().await.is_some() {}
     shared.recorder.write(&Record::Liveness {
-        t: begin,
+        t: start,
         ended: shared.now(),
-        drained: left.is_none(),
-        left: left.clone().unwrap_or_default(),
+        drained: remaining.is_none(),
+        left: remaining.clone().unwrap_or_default(),
     });
-    left
+    remaining
 }
 
 /// Takes and deletes until all is empty.
-async fn take<P: Place>(
-    shared: Arc<Shared<P>>,
+async fn reserve_and_delete<P: Environment>(
+    shared: Arc<RunContext<P>>,
     number: u32,
-    until: Instant,
-    empty: Arc<AtomicBool>,
+    deadline: Instant,
+    done: Arc<AtomicBool>,
 ) {
     let tubes = shared.workload.profile().all_tubes();
-    let mut client = Client::new(shared.clone(), shared.workload.clients() + number);
-    while !empty.load(Ordering::Relaxed) && Instant::now() < until {
+    let mut client = RecordingClient::new(shared.clone(), shared.workload.clients() + number);
+    while !done.load(Ordering::Relaxed) && Instant::now() < deadline {
         if !client.connect().await {
             sleep(Duration::from_millis(50)).await;
             continue;
@@ -60,44 +68,52 @@ async fn take<P: Place>(
             tubes: tubes.clone(),
             timeout: Some(Seconds(1)),
         };
-        if let Some(Reply::Reserved { job, .. }) = client.ask(&call).await {
-            client.ask(&Call::Delete { job }).await;
+        if let Some(Reply::Reserved { job, .. }) = client.request(&call).await {
+            client.request(&Call::Delete { job }).await;
         }
     }
-    client.close(CloseSide::Client);
+    client.close(ClosedBy::Client);
 }
 
 /// Ends pauses, kicks what lies, and counts, until nothing is left. What is left at the end.
-async fn supervise<P: Place>(shared: &Arc<Shared<P>>, until: Instant) -> Option<String> {
+async fn supervise<P: Environment>(
+    shared: &Arc<RunContext<P>>,
+    deadline: Instant,
+) -> Option<String> {
     let tubes = shared.workload.profile().all_tubes();
-    let mut client = Client::new(shared.clone(), shared.workload.clients() + DRAINERS);
-    let mut left = "no node answered".to_owned();
-    while Instant::now() < until {
+    let mut client = RecordingClient::new(shared.clone(), shared.workload.clients() + DRAINERS);
+    let mut remaining = "no node answered".to_owned();
+    while Instant::now() < deadline {
         if client.connect().await {
-            let mut full = Vec::new();
+            let mut non_empty = Vec::new();
             for tube in &tubes {
-                match look(&mut client, tube).await {
-                    Some(state) => full.extend(state),
-                    None => full.push("a node gave no answer".to_owned()),
+                match unblock_tube(&mut client, tube).await {
+                    Some(state) => non_empty.extend(state),
+                    None => non_empty.push("a node gave no answer".to_owned()),
                 }
             }
-            if full.is_empty() {
-                client.close(CloseSide::Client);
+            if non_empty.is_empty() {
+                client.close(ClosedBy::Client);
                 return None;
             }
-            left = full.join("; ");
+            remaining = non_empty.join("; ");
         }
         sleep(Duration::from_millis(200)).await;
     }
-    client.close(CloseSide::Client);
-    Some(left)
+    client.close(ClosedBy::Client);
+    Some(remaining)
 }
 
 /// Looks into one tube and wakes what lies in it: what it still holds, in words; `None` if nobody
 /// answered.
-async fn look<P: Place>(client: &mut Client<P>, tube: &TubeName) -> Option<Option<String>> {
-    let asked = client.ask(&Call::StatsTube { tube: tube.clone() }).await?;
-    let stats = match asked {
+async fn unblock_tube<P: Environment>(
+    client: &mut RecordingClient<P>,
+    tube: &TubeName,
+) -> Option<Option<String>> {
+    let reply = client
+        .request(&Call::StatsTube { tube: tube.clone() })
+        .await?;
+    let stats = match reply {
         Reply::NotFound => return Some(None),
         Reply::TubeStats(stats) => stats,
         other => return Some(Some(format!("{tube}: {other}"))),
@@ -109,13 +125,13 @@ async fn look<P: Place>(client: &mut Client<P>, tube: &TubeName) -> Option<Optio
         tube: tube.clone(),
         delay: Seconds(0),
     };
-    client.ask(&pause).await?;
+    client.request(&pause).await?;
     if stats.delayed + stats.buried > 0 {
         let kick = Call::Kick {
             tube: tube.clone(),
-            bound: ALL,
+            bound: KICK_ALL,
         };
-        client.ask(&kick).await?;
+        client.request(&kick).await?;
     }
     Some(Some(format!("{tube}: {}", Reply::TubeStats(stats))))
 }

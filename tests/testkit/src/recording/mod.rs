@@ -7,21 +7,21 @@
 mod admin;
 mod client;
 mod connection;
+mod convert;
 mod drain;
+mod environment;
 mod final_state;
 pub mod managed;
-mod place;
-mod silence;
-mod told;
+mod no_reply;
 mod tubes;
 
-pub use client::{keep_tubes, play};
+pub use client::{keep_tubes_alive, run_client};
 pub use drain::drain;
+pub use environment::{ConnectFuture, Environment, RunContext};
 pub use final_state::final_state;
-pub use place::{Connecting, Place, Shared};
 
-use silence::Silence;
-use tubes::Tubes;
+use no_reply::NoReplyError;
+use tubes::TubeSelection;
 
 use std::{
     fs::File,
@@ -35,13 +35,13 @@ use std::{
 
 use tokio::{net::TcpStream, runtime::Runtime, task::JoinSet};
 use trellis_checker::{
-    history::{Header, Nanos, NodeEvent, Record, SECOND, Stage},
+    history::{FaultStage, Header, Nanos, NodeEvent, Record, SECOND},
     workload::{Profile, Workload},
 };
 
 /// Where a node is.
 #[derive(Clone, Debug)]
-pub struct Address {
+pub struct NodeAddress {
     /// What the history calls it.
     pub name: String,
     /// Its door for beanstalk clients.
@@ -52,7 +52,7 @@ pub struct Address {
 
 /// What the managed workload needs to know about a cluster.
 #[derive(Clone, Debug)]
-pub struct Apis {
+pub struct ApiConfig {
     /// The HTTP API of each node, in the order of their [`Address`]es.
     pub addresses: Vec<SocketAddr>,
     /// The local address at which nodes reach webhook receivers.
@@ -61,7 +61,7 @@ pub struct Apis {
     pub level: u32,
 }
 
-impl Apis {
+impl ApiConfig {
     /// The environment in which a node serves its API at `address` and sends webhooks to `receiver`.
     pub fn variables(address: SocketAddr, receiver: Ipv4Addr) -> [(String, String); 3] {
         [
@@ -74,7 +74,7 @@ impl Apis {
 
 /// A run that is being recorded.
 pub struct Recording {
-    shared: Arc<Shared<Sockets>>,
+    shared: Arc<RunContext<RealEnvironment>>,
     runtime: Runtime,
     clients: JoinSet<()>,
     managed: Arc<managed::Load>,
@@ -83,13 +83,13 @@ pub struct Recording {
 }
 
 /// Real nodes, and real time.
-struct Sockets {
-    nodes: Vec<Address>,
-    apis: Apis,
-    begin: Instant,
+struct RealEnvironment {
+    nodes: Vec<NodeAddress>,
+    apis: ApiConfig,
+    start: Instant,
 }
 
-fn connect(address: SocketAddr) -> Connecting<TcpStream> {
+fn connect(address: SocketAddr) -> ConnectFuture<TcpStream> {
     Box::pin(async move {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -97,14 +97,14 @@ fn connect(address: SocketAddr) -> Connecting<TcpStream> {
     })
 }
 
-impl Place for Sockets {
+impl Environment for RealEnvironment {
     type Stream = TcpStream;
 
-    fn connect(&self, node: usize) -> Connecting<TcpStream> {
+    fn connect(&self, node: usize) -> ConnectFuture<TcpStream> {
         connect(self.nodes[node].clients)
     }
 
-    fn connect_api(&self, node: usize) -> Connecting<TcpStream> {
+    fn connect_api(&self, node: usize) -> ConnectFuture<TcpStream> {
         connect(self.apis.addresses[node])
     }
 
@@ -112,12 +112,12 @@ impl Place for Sockets {
         managed::listen(self.apis.receiver, handler)
     }
 
-    fn wall(&self) -> SystemTime {
+    fn wall_clock(&self) -> SystemTime {
         SystemTime::now()
     }
 
     fn now(&self) -> Nanos {
-        let nanos = u64::try_from(self.begin.elapsed().as_nanos()).unwrap_or(Nanos::MAX);
+        let nanos = u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(Nanos::MAX);
         SECOND.saturating_add(nanos)
     }
 }
@@ -128,8 +128,8 @@ impl Recording {
     /// # Errors
     ///
     /// There is no such profile, or the file can't be made.
-    pub fn start(file: &Path, header: Header, nodes: Vec<Address>) -> io::Result<Self> {
-        let apis = Apis {
+    pub fn start(file: &Path, header: Header, nodes: Vec<NodeAddress>) -> io::Result<Self> {
+        let apis = ApiConfig {
             addresses: Vec::new(),
             receiver: Ipv4Addr::LOCALHOST,
             level: 0,
@@ -145,32 +145,38 @@ impl Recording {
     pub fn start_managed(
         file: &Path,
         header: Header,
-        nodes: Vec<Address>,
-        apis: Apis,
+        nodes: Vec<NodeAddress>,
+        apis: ApiConfig,
     ) -> io::Result<Self> {
         if header.managed.is_some() && apis.addresses.is_empty() {
             return Err(io::Error::other("managed load needs an API address"));
         }
         let managed = managed::Load::new(&header, apis.addresses.len(), apis.level);
         let mut profile = Profile::named(&header.profile).map_err(io::Error::other)?;
-        profile.errands.clone_from(&header.errands);
+        profile.probe_tubes.clone_from(&header.errands);
         let workload = Workload::new(header.seed, profile);
         let out = Box::new(File::create(file)?);
         let names = nodes.iter().map(|node| node.name.clone()).collect();
-        let begin = Instant::now();
-        let shared = Shared::new(Sockets { nodes, apis, begin }, out, header, workload, names);
+        let start = Instant::now();
+        let shared = RunContext::new(
+            RealEnvironment { nodes, apis, start },
+            out,
+            header,
+            workload,
+            names,
+        );
         let runtime = Runtime::new()?;
         let (mut clients, mut samplers) = (JoinSet::new(), Vec::new());
         for client in 0..shared.workload.clients() {
-            clients.spawn_on(play(shared.clone(), client), runtime.handle());
+            clients.spawn_on(run_client(shared.clone(), client), runtime.handle());
         }
         for node in 0..shared.nodes.len() {
-            clients.spawn_on(keep_tubes(shared.clone(), node), runtime.handle());
+            clients.spawn_on(keep_tubes_alive(shared.clone(), node), runtime.handle());
             let sampler = shared.clone();
-            samplers.push(thread::spawn(move || admin::sample(&sampler, node)));
+            samplers.push(thread::spawn(move || admin::sample_status(&sampler, node)));
         }
         Ok(Self {
-            scenarios: runtime.spawn(managed.clone().play(shared.clone())),
+            scenarios: runtime.spawn(managed.clone().run(shared.clone())),
             managed,
             shared,
             runtime,
@@ -190,35 +196,42 @@ impl Recording {
     }
 
     /// Answers so far.
-    pub fn answered(&self) -> u64 {
-        self.shared.answered.load(Ordering::Relaxed)
+    pub fn reply_count(&self) -> u64 {
+        self.shared.reply_count.load(Ordering::Relaxed)
     }
 
     /// The largest job ID of the first group that a client has seen.
-    pub fn newest_id(&self) -> trellis_types::JobId {
-        self.shared.newest().0
+    pub fn highest_job_id(&self) -> trellis_types::JobId {
+        self.shared.highest_ids().0
     }
 
     /// Something is broken or mended now.
-    pub fn nemesis(&self, fault: u32, what: &str, nodes: &[&str], stage: Stage, effect: bool) {
-        self.nemesis_at(self.now(), fault, what, nodes, stage, effect);
+    pub fn record_nemesis(
+        &self,
+        fault: u32,
+        description: &str,
+        nodes: &[&str],
+        stage: FaultStage,
+        effect: bool,
+    ) {
+        self.record_nemesis_at(self.now(), fault, description, nodes, stage, effect);
     }
 
     /// As [`Self::nemesis`], of a moment that has gone by: whether breaking something had an effect
     /// is known only later.
-    pub fn nemesis_at(
+    pub fn record_nemesis_at(
         &self,
         t: Nanos,
         fault: u32,
-        what: &str,
+        description: &str,
         nodes: &[&str],
-        stage: Stage,
+        stage: FaultStage,
         effect: bool,
     ) {
         self.shared.recorder.write(&Record::Nemesis {
             t,
             fault,
-            what: what.to_owned(),
+            what: description.to_owned(),
             nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
             stage,
             effect,
@@ -226,7 +239,7 @@ impl Recording {
     }
 
     /// Something became of a node's process or disk.
-    pub fn node(&self, node: &str, event: NodeEvent) {
+    pub fn record_node_event(&self, node: &str, event: NodeEvent) {
         let node = node.to_owned();
         let t = self.now();
         self.shared.recorder.write(&Record::Node { t, node, event });
@@ -235,7 +248,7 @@ impl Recording {
     /// Ends the load: each client hears its last answer, within its patience, and closes.
     pub fn stop(&mut self) {
         self.managed.stop();
-        self.shared.over.store(true, Ordering::Relaxed);
+        self.shared.stopped.store(true, Ordering::Relaxed);
         // A client that panicked has said so on standard error.
         self.runtime
             .block_on(async { while self.clients.join_next().await.is_some() {} });
@@ -249,24 +262,24 @@ impl Recording {
     /// # Errors
     ///
     /// A node does not answer, or the history could not be written, in words.
-    pub fn end(&mut self) -> Result<(), String> {
+    pub fn drain_and_finish(&mut self) -> Result<(), String> {
         self.stop();
         self.drain(Duration::from_secs(120));
-        self.final_states_but(&[], Duration::from_secs(60))?;
+        self.record_final_states(&[], Duration::from_secs(60))?;
         self.finish().map_err(|error| error.to_string())
     }
 
     /// Everything that is left is to be delivered and deleted, within `bound`; what came of it is
     /// recorded. Whether all of it was.
-    pub fn drain(&self, bound: Duration) -> bool {
-        let left = self.runtime.block_on(drain(self.shared.clone(), bound));
+    pub fn drain(&self, timeout: Duration) -> bool {
+        let remaining = self.runtime.block_on(drain(self.shared.clone(), timeout));
         // The checker reports scenarios that do not complete.
-        let until = Instant::now() + managed::COMPLETE_WITHIN;
-        while !self.scenarios.is_finished() && Instant::now() < until {
+        let deadline = Instant::now() + managed::COMPLETION_TIMEOUT;
+        while !self.scenarios.is_finished() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(50));
         }
         self.scenarios.abort();
-        left.is_none()
+        remaining.is_none()
     }
 
     /// Reads and records what each node holds, but for the nodes named, which are no members any more.
@@ -274,23 +287,23 @@ impl Recording {
     /// # Errors
     ///
     /// A node that does not answer within `bound`, in words.
-    pub fn final_states_but(&self, gone: &[&str], bound: Duration) -> Result<(), String> {
-        let nodes = self.shared.place.nodes.iter().enumerate();
-        let there = nodes.filter(|(_, node)| !gone.contains(&node.name.as_str()));
+    pub fn record_final_states(&self, excluded: &[&str], timeout: Duration) -> Result<(), String> {
+        let nodes = self.shared.environment.nodes.iter().enumerate();
+        let members = nodes.filter(|(_, node)| !excluded.contains(&node.name.as_str()));
         // At the same time: each is asked for thousands of jobs.
-        let reading = there.map(|(number, node)| {
+        let task = members.map(|(number, node)| {
             let shared = self.shared.clone();
-            let state = async move { final_state(&shared, number, bound).await };
+            let state = async move { final_state(&shared, number, timeout).await };
             (node, self.runtime.spawn(state))
         });
-        for (node, reading) in reading.collect::<Vec<_>>() {
-            let state = self.runtime.block_on(reading);
+        for (node, task) in task.collect::<Vec<_>>() {
+            let state = self.runtime.block_on(task);
             let mut state = state.map_err(|error| error.to_string())??;
             if let Some(admin) = node.admin {
-                let standing = admin::standing_within(admin, bound)?;
-                state.applied = standing.applied;
-                state.digest = standing.digest;
-                state.digest_at = standing.digest_at;
+                let status = admin::wait_for_status(admin, timeout)?;
+                state.applied = status.applied;
+                state.digest = status.digest;
+                state.digest_at = status.digest_at;
             }
             self.shared.recorder.write(&Record::Final(state));
         }

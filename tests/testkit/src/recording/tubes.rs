@@ -2,16 +2,16 @@ use trellis_checker::history::Call;
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::Silence;
+use super::NoReplyError;
 
 /// What one connection uses and watches.
 #[derive(Debug)]
-pub(super) struct Tubes {
+pub(super) struct TubeSelection {
     used: TubeName,
     watched: Vec<TubeName>,
 }
 
-impl Default for Tubes {
+impl Default for TubeSelection {
     /// As every connection begins.
     fn default() -> Self {
         Self {
@@ -21,11 +21,11 @@ impl Default for Tubes {
     }
 }
 
-impl Tubes {
+impl TubeSelection {
     /// What is to be said first, so that `call` is about its tubes. It counts as said: whoever gets no [`Self::agreed`]
     /// for each of them gives the connection up.
     #[must_use]
-    pub(super) fn before(&mut self, call: &Call) -> Vec<Request> {
+    pub(super) fn requests_before(&mut self, call: &Call) -> Vec<Request> {
         match call {
             Call::Put { tube, .. }
             | Call::Kick { tube, .. }
@@ -46,12 +46,13 @@ impl Tubes {
     #[must_use]
     pub(super) fn watch(&mut self, tubes: &[TubeName]) -> Vec<Request> {
         let watched = std::mem::replace(&mut self.watched, tubes.to_vec());
-        let new = tubes.iter().filter(|tube| !watched.contains(tube));
-        let gone = watched.iter().filter(|tube| !tubes.contains(tube));
+        let added = tubes.iter().filter(|tube| !watched.contains(tube));
+        let removed = watched.iter().filter(|tube| !tubes.contains(tube));
         // First the new ones: a connection always watches something.
-        new.cloned()
+        added
+            .cloned()
             .map(Request::Watch)
-            .chain(gone.cloned().map(Request::Ignore))
+            .chain(removed.cloned().map(Request::Ignore))
             .collect()
     }
 
@@ -60,10 +61,10 @@ impl Tubes {
     /// # Errors
     ///
     /// It was not, in words; the connection is of no use.
-    pub(super) fn agreed(reply: &Reply) -> Result<(), Silence> {
+    pub(super) fn check_reply(reply: &Reply) -> Result<(), NoReplyError> {
         match reply {
             Reply::Using(_) | Reply::Watching(_) => Ok(()),
-            other => Err(Silence::Closed(format!(
+            other => Err(NoReplyError::Closed(format!(
                 "use, watch or ignore was answered {other:?}"
             ))),
         }
@@ -79,14 +80,14 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_missing_is_said() {
-        let mut tubes = Tubes::default();
+    fn only_changes_of_tubes_are_requested() {
+        let mut tubes = TubeSelection::default();
         let kick = Call::Kick {
             tube: tube("a"),
             bound: 1,
         };
-        assert_eq!(tubes.before(&kick), [Request::Use(tube("a"))]);
-        assert_eq!(tubes.before(&kick), []);
+        assert_eq!(tubes.requests_before(&kick), [Request::Use(tube("a"))]);
+        assert_eq!(tubes.requests_before(&kick), []);
 
         let [a, b, default] = ["a", "b", "default"].map(tube);
         assert_eq!(

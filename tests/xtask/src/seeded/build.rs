@@ -9,34 +9,34 @@ use std::{
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-use super::instrument::{Program, Step};
+use super::suite::{Program, Step};
 
 /// The feature that compiles the bugs in; nothing else ever asks for it.
 const FEATURE: &str = "trellis-types/seeded-bugs";
 
 /// The suites with all bugs in them, built when they are first asked for.
-pub(super) struct Suites {
+pub(super) struct Artifacts {
     root: PathBuf,
-    built: BTreeMap<String, Vec<Suite>>,
+    built: BTreeMap<String, Vec<TestBinary>>,
     /// A folder of ours beside what is built.
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 /// One program with a test harness.
-struct Suite {
+struct TestBinary {
     kind: String,
     name: String,
     path: PathBuf,
 }
 
-impl Suites {
+impl Artifacts {
     pub(super) fn new(root: &Path) -> anyhow::Result<Self> {
-        let here = std::env::current_exe()?;
-        let folder = here.parent().context("this program lies nowhere")?;
+        let xtask_path = std::env::current_exe()?;
+        let dir = xtask_path.parent().context("this program lies nowhere")?;
         Ok(Self {
             root: root.to_owned(),
             built: BTreeMap::new(),
-            folder: folder.join("seeded-bugs"),
+            dir: dir.join("seeded-bugs"),
         })
     }
 
@@ -46,24 +46,24 @@ impl Suites {
             return Ok(vec![self.binary(step.package, name)?]);
         }
         if !self.built.contains_key(step.package) {
-            let built = self.cargo("test", step.package, &["--no-run", "--lib", "--tests"]);
-            let suites: Vec<Suite> = built?.iter().filter_map(suite).collect();
-            self.built.insert(step.package.to_owned(), suites);
+            let built = self.run_cargo("test", step.package, &["--no-run", "--lib", "--tests"]);
+            let binaries: Vec<TestBinary> = built?.iter().filter_map(parse_test_binary).collect();
+            self.built.insert(step.package.to_owned(), binaries);
         }
         let found: Vec<PathBuf> = self
             .built
             .get(step.package)
             .into_iter()
             .flatten()
-            .filter(|suite| match step.program {
-                Program::UnitTests => suite.kind == "lib",
-                Program::Tests(None) => suite.kind == "test",
+            .filter(|binary| match step.program {
+                Program::UnitTests => binary.kind == "lib",
+                Program::Tests(None) => binary.kind == "test",
                 Program::Tests(Some(name)) | Program::Module(name, _) => {
-                    suite.kind == "test" && suite.name == name
+                    binary.kind == "test" && binary.name == name
                 }
                 Program::Binary(..) => false,
             })
-            .map(|suite| suite.path.clone())
+            .map(|binary| binary.path.clone())
             .collect();
         if found.is_empty() {
             bail!(
@@ -75,7 +75,7 @@ impl Suites {
     }
 
     /// The folder in which cargo would run the tests of a package.
-    pub(super) fn home(&self, package: &str) -> PathBuf {
+    pub(super) fn package_dir(&self, package: &str) -> PathBuf {
         match package.strip_prefix("trellis-") {
             Some("tests") => self.root.join("tests"),
             Some(name) => self.root.join("crates").join(name),
@@ -85,36 +85,41 @@ impl Suites {
 
     /// A binary with all bugs in it, apart from the product's, which lies where cargo laid it.
     pub(super) fn binary(&mut self, package: &str, name: &str) -> anyhow::Result<PathBuf> {
-        let own = self.folder.join("bin").join(name);
+        let seeded_path = self.dir.join("bin").join(name);
         let key = format!("{package}/{name}");
         if self.built.contains_key(&key) {
-            return Ok(own);
+            return Ok(seeded_path);
         }
-        fs::create_dir_all(self.folder.join("bin"))?;
-        let place = self.folder.with_file_name(name);
-        let product = self.folder.join(format!("{name}.product"));
-        if product.exists() {
-            fs::remove_file(&product)?;
+        fs::create_dir_all(self.dir.join("bin"))?;
+        let cargo_path = self.dir.with_file_name(name);
+        let saved_path = self.dir.join(format!("{name}.product"));
+        if saved_path.exists() {
+            fs::remove_file(&saved_path)?;
         }
-        if place.exists() {
-            fs::hard_link(&place, &product)?;
+        if cargo_path.exists() {
+            fs::hard_link(&cargo_path, &saved_path)?;
         }
-        let built = self.cargo("build", package, &["--bin", name]);
+        let built = self.run_cargo("build", package, &["--bin", name]);
         if built.is_ok() {
-            fs::rename(&place, &own)?;
+            fs::rename(&cargo_path, &seeded_path)?;
         }
-        if product.exists() {
-            fs::rename(&product, &place)?;
+        if saved_path.exists() {
+            fs::rename(&saved_path, &cargo_path)?;
         }
         built?;
         self.built.insert(key, Vec::new());
-        Ok(own)
+        Ok(seeded_path)
     }
 
     /// What cargo says of a build with the feature.
-    fn cargo(&self, word: &str, package: &str, args: &[&str]) -> anyhow::Result<Vec<Value>> {
+    fn run_cargo(
+        &self,
+        subcommand: &str,
+        package: &str,
+        args: &[&str],
+    ) -> anyhow::Result<Vec<Value>> {
         let mut child = crate::cargo(&self.root)
-            .args([word, "--package", package, "--features", FEATURE])
+            .args([subcommand, "--package", package, "--features", FEATURE])
             .args(["--package", "trellis-features"])
             .args(["--message-format", "json-render-diagnostics"])
             .args(args)
@@ -134,11 +139,11 @@ impl Suites {
 }
 
 /// What one message of cargo says of a suite.
-fn suite(message: &Value) -> Option<Suite> {
+fn parse_test_binary(message: &Value) -> Option<TestBinary> {
     if message["reason"] != "compiler-artifact" || message["profile"]["test"] != true {
         return None;
     }
-    Some(Suite {
+    Some(TestBinary {
         kind: message["target"]["kind"][0].as_str()?.to_owned(),
         name: message["target"]["name"].as_str()?.to_owned(),
         path: PathBuf::from(message["executable"].as_str()?),

@@ -6,125 +6,124 @@
 //! a defect of the suites.
 
 mod build;
-mod hunt;
-mod instrument;
 mod plan;
 mod report;
+mod runner;
+mod suite;
 
 use std::path::Path;
 
 use anyhow::{Context, bail};
 use trellis_types::seeded::Bug;
 
-use build::Suites;
-use hunt::{Course, hunt};
-use instrument::Instrument;
-use report::{Found, Report};
+use build::Artifacts;
+use report::{Detection, Report};
+use runner::{Outcome, run_suite};
+use suite::Suite;
 
 /// What was asked for on the command line.
 #[derive(Default)]
-struct Asked {
+struct Options {
     /// These bugs; all if none is named.
-    only: Vec<Bug>,
+    bugs: Vec<Bug>,
     /// These instruments instead of those that are expected to find a bug.
-    with: Vec<Instrument>,
+    suites: Vec<Suite>,
     /// Goes on to the dearer instruments after one has found the bug.
-    every: bool,
+    run_all_suites: bool,
     /// Leaves the run without a bug out.
-    no_control: bool,
+    skip_control: bool,
 }
 
 /// Hunts. True if every bug was found, and nothing where none was planted.
 pub(crate) fn run(root: &Path, args: &[String]) -> anyhow::Result<bool> {
-    let asked = read(args)?;
-    let bugs = match asked.only.is_empty() {
+    let options = parse_options(args)?;
+    let bugs = match options.bugs.is_empty() {
         true => Bug::ALL,
-        false => &asked.only,
+        false => &options.bugs,
     };
-    let instruments_of = |bug: Bug| match asked.with.is_empty() {
-        true => plan::instruments(bug),
-        false => &asked.with,
+    let suites_for = |bug: Bug| match options.suites.is_empty() {
+        true => plan::suites(bug),
+        false => &options.suites,
     };
-    let mut suites = Suites::new(root)?;
-    let mut report = Report::begin(root, &suites)?;
+    let mut artifacts = Artifacts::new(root)?;
+    let mut report = Report::open(root, &artifacts)?;
     // Unless instruments were named, a bug's own story is asked first.
-    let story_of = |bug: Bug| asked.with.is_empty().then(|| plan::story(bug));
-    let mut sound = true;
-    if !asked.no_control {
+    let targeted_test_for = |bug: Bug| options.suites.is_empty().then(|| plan::targeted_test(bug));
+    let mut passed = true;
+    if !options.skip_control {
         for bug in bugs {
-            if let Some((instrument, name)) = story_of(*bug) {
-                let course = hunt(&mut suites, instrument, None, Some(name))?;
-                sound &= report.control(name, &course);
+            if let Some((suite, name)) = targeted_test_for(*bug) {
+                let outcome = run_suite(&mut artifacts, suite, None, Some(name))?;
+                passed &= report.print_control(name, &outcome);
             }
         }
-        let mut wanted: Vec<Instrument> = match asked.every || !asked.with.is_empty() {
-            true => bugs
-                .iter()
-                .flat_map(|bug| instruments_of(*bug))
-                .copied()
-                .collect(),
-            false => Vec::new(),
-        };
-        wanted.sort();
-        wanted.dedup();
-        for instrument in wanted {
-            let course = hunt(&mut suites, instrument, None, None)?;
-            sound &= report.control(instrument.name(), &course);
+        let mut control_suites: Vec<Suite> =
+            match options.run_all_suites || !options.suites.is_empty() {
+                true => bugs
+                    .iter()
+                    .flat_map(|bug| suites_for(*bug))
+                    .copied()
+                    .collect(),
+                false => Vec::new(),
+            };
+        control_suites.sort();
+        control_suites.dedup();
+        for suite in control_suites {
+            let outcome = run_suite(&mut artifacts, suite, None, None)?;
+            passed &= report.print_control(suite.name(), &outcome);
         }
-        if !sound {
+        if !passed {
             bail!("something fails without a bug: nothing that is found now would prove anything");
         }
     }
     for bug in bugs {
-        let mut found = Vec::new();
+        let mut detections = Vec::new();
         let mut tried = Vec::new();
-        let story = story_of(*bug).map(|(instrument, name)| (instrument, Some(name)));
-        let suites_of = instruments_of(*bug)
-            .iter()
-            .map(|instrument| (*instrument, None));
-        for (instrument, only) in story.into_iter().chain(suites_of) {
-            let course = hunt(&mut suites, instrument, Some(*bug), only)?;
-            let hit = matches!(course, Course::Found { .. });
-            report.tried(*bug, instrument, &course);
-            tried.push(instrument);
-            if let Course::Found {
+        let targeted_test = targeted_test_for(*bug).map(|(suite, name)| (suite, Some(name)));
+        let whole_suites = suites_for(*bug).iter().map(|suite| (*suite, None));
+        for (suite, test_name) in targeted_test.into_iter().chain(whole_suites) {
+            let outcome = run_suite(&mut artifacts, suite, Some(*bug), test_name)?;
+            let is_detected = matches!(outcome, Outcome::Failed { .. });
+            report.print_attempt(*bug, suite, &outcome);
+            tried.push(suite);
+            if let Outcome::Failed {
                 test,
                 message,
-                after,
-            } = course
+                elapsed,
+            } = outcome
             {
-                found.push(Found {
-                    instrument,
+                detections.push(Detection {
+                    suite,
                     test,
                     message,
-                    after,
+                    elapsed,
                 });
             }
-            if hit && !asked.every {
+            if is_detected && !options.run_all_suites {
                 break;
             }
         }
-        sound &= !found.is_empty();
-        report.add(*bug, found, tried)?;
+        passed &= !detections.is_empty();
+        report.add(*bug, detections, tried)?;
     }
-    report.close()?;
-    Ok(sound)
+    report.print_table()?;
+    Ok(passed)
 }
 
-fn read(args: &[String]) -> anyhow::Result<Asked> {
-    let mut asked = Asked::default();
+fn parse_options(args: &[String]) -> anyhow::Result<Options> {
+    let mut options = Options::default();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         match arg.as_str() {
-            "--every" => asked.every = true,
-            "--no-control" => asked.no_control = true,
+            "--every" => options.run_all_suites = true,
+            "--no-control" => options.skip_control = true,
             "--only" => {
                 for name in args.next().context("--only BUG,BUG")?.split(',') {
                     let bug = Bug::named(name).with_context(|| {
                         let all: Vec<_> = Bug::ALL.iter().map(|bug| bug.name()).collect();
                         format!("there is no bug {name}; there are {}", all.join(", "))
                     })?;
-                    asked.only.push(bug);
+                    options.bugs.push(bug);
                 }
             }
             "--with" => {
@@ -133,18 +132,18 @@ fn read(args: &[String]) -> anyhow::Result<Asked> {
                     .context("--with INSTRUMENT,INSTRUMENT")?
                     .split(',')
                 {
-                    let instrument = Instrument::named(name).with_context(|| {
-                        let all: Vec<_> = Instrument::ALL.iter().map(|one| one.name()).collect();
+                    let suite = Suite::from_name(name).with_context(|| {
+                        let all: Vec<_> = Suite::ALL.iter().map(|known| known.name()).collect();
                         format!(
                             "there is no instrument {name}; there are {}",
                             all.join(", ")
                         )
                     })?;
-                    asked.with.push(instrument);
+                    options.suites.push(suite);
                 }
             }
             other => bail!("unknown: {other}; there are --only, --with, --every and --no-control"),
         }
     }
-    Ok(asked)
+    Ok(options)
 }

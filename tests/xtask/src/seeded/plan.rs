@@ -1,28 +1,28 @@
 use trellis_types::seeded::Bug;
 
-use super::instrument::Instrument::{
+use super::suite::Suite::{
     self, Consensus, Disks, Machine, Model, Node, NodeUnits, Processes, Simulation, Store,
 };
 
 /// The story that was made to show a bug, and who tells it.
 #[rustfmt::skip]
-pub(super) fn story(bug: Bug) -> (Instrument, &'static str) {
+pub(super) fn targeted_test(bug: Bug) -> (Suite, &'static str) {
     match bug {
-        Bug::DedupeNotInSnapshot => (Machine, "what_was_carried_out_before_a_restart_is_not_carried_out_again_behind_it"),
-        Bug::IdCounterNotInSnapshot => (Machine, "the_id_of_a_deleted_job_does_not_come_back_behind_a_restart"),
-        Bug::MapOrderInApply => (Machine, "what_a_closed_session_held_goes_out_in_the_order_of_reservation"),
-        Bug::GrantToDeadSession => (Machine, "who_hung_up_gets_nothing_any_more"),
-        Bug::HoldsBeforeWaits => (Machine, "when_an_origin_ends_its_holds_return_to_the_others"),
-        Bug::SuspendedWaitsOffered => (Machine, "the_waiters_of_a_suspended_origin_are_passed_over"),
-        Bug::ResumeOffersNothing => (Machine, "a_resume_hands_out_the_best_jobs_of_all_tubes_that_are_waited_for"),
-        Bug::DeliversWithoutLease => (NodeUnits, "a_client_hears_of_a_job_only_while_the_leader_hears_its_node"),
-        Bug::LeaseOutlivesItsEnd => (NodeUnits, "a_withdrawn_lease_stays_as_it_is_until_a_resume_behind_it_is_applied"),
-        Bug::StaleJobTold => (NodeUnits, "nobody_is_told_of_a_job_that_was_given_to_another_meanwhile"),
-        Bug::TakesEverywhere => (NodeUnits, "whatever_happens_each_job_has_one_worker"),
-        Bug::PutIgnoresOwner => (Machine, "a_group_takes_new_jobs_of_its_own_tubes_and_keeps_what_it_has"),
+        Bug::DedupeNotInSnapshot => (Machine, "a_duplicate_batch_is_detected_after_a_restart"),
+        Bug::IdCounterNotInSnapshot => (Machine, "job_ids_are_not_reused_after_a_restart"),
+        Bug::MapOrderInApply => (Machine, "a_closed_session_releases_its_jobs_in_reservation_order"),
+        Bug::GrantToDeadSession => (Machine, "a_closed_session_receives_no_jobs"),
+        Bug::HoldsBeforeWaits => (Machine, "the_jobs_of_an_ended_incarnation_go_to_waiters_of_other_nodes"),
+        Bug::SuspendedWaitsOffered => (Machine, "the_waiters_of_a_suspended_node_are_skipped"),
+        Bug::ResumeOffersNothing => (Machine, "a_resume_dispatches_the_best_jobs_across_watched_tubes"),
+        Bug::DeliversWithoutLease => (NodeUnits, "a_reservation_is_withheld_until_the_delivery_lease_covers_it"),
+        Bug::LeaseOutlivesItsEnd => (NodeUnits, "a_revoked_lease_is_not_renewed_until_a_later_resume_is_applied"),
+        Bug::StaleJobTold => (NodeUnits, "a_job_that_was_reassigned_during_a_stall_is_not_delivered"),
+        Bug::TakesEverywhere => (NodeUnits, "each_job_has_at_most_one_worker_under_random_faults"),
+        Bug::PutIgnoresOwner => (Machine, "a_group_rejects_puts_to_foreign_tubes_but_serves_existing_jobs"),
         Bug::StaleOwnerSettles => (Machine, "only_the_holder_can_release_bury_or_touch"),
-        Bug::TtrNotInSnapshot => (Machine, "a_ttr_ends_behind_a_restart_as_it_would_have_before"),
-        Bug::BatchHoleAccepted => (Machine, "a_batch_that_would_leave_a_hole_is_refused_whole"),
+        Bug::TtrNotInSnapshot => (Machine, "a_ttr_still_expires_after_a_restart"),
+        Bug::BatchHoleAccepted => (Machine, "a_batch_that_would_leave_a_gap_is_rejected"),
         Bug::AcknowledgedBeforeFsync => (Store, "nothing_is_acknowledged_before_it_is_on_disk"),
         Bug::FsyncSkipped => (Store, "every_write_is_synced_before_it_returns"),
         Bug::FsyncErrorTrusted => (Store, "a_write_that_failed_is_not_done_again"),
@@ -33,34 +33,34 @@ pub(super) fn story(bug: Bug) -> (Instrument, &'static str) {
         Bug::PurgeBeforeDurable => (Store, "a_purge_beyond_the_durable_state_stops_the_node"),
         Bug::StateAheadOfLog => (Store, "a_window_waits_until_the_log_is_on_disk"),
         Bug::SnapshotNotChecked => (Store, "a_snapshot_damaged_on_its_way_is_refused"),
-        Bug::RemovedMemberVotes => (Consensus, "who_was_removed_counts_for_nobody_even_when_all_restart"),
-        Bug::WallClockOfLeader => (NodeUnits, "a_new_leader_who_knows_the_clock_does_not_look_at_the_wall"),
-        Bug::IsolatedLeaderServes => (Node, "a_leader_that_lost_its_majority_serves_nobody"),
-        Bug::SleepingLeaderExpires => (NodeUnits, "a_leader_that_slept_blames_nobody"),
-        Bug::ReadWithoutIndex => (Node, "what_one_node_has_acknowledged_every_node_shows"),
-        Bug::DeleteBeforeCommit => (NodeUnits, "a_delete_is_answered_when_it_is_carried_out_and_not_before"),
-        Bug::TtrLostAtFailover => (Node, "a_ttr_runs_on_through_an_election_and_ends_neither_early_nor_late"),
-        Bug::StaleDiskVotes => (NodeUnits, "an_older_copy_of_the_folder_stops_whoever_notices_and_whatever_gives_it_away"),
-        Bug::CopyTakesPart => (Node, "a_copy_of_a_node_that_runs_stops_and_nobody_else_notices"),
-        Bug::DeathUncounted => (Machine, "without_a_dead_letter_queue_an_old_tube_buries_and_a_new_one_drops"),
+        Bug::RemovedMemberVotes => (Consensus, "a_removed_voter_stays_removed_after_all_nodes_restart"),
+        Bug::WallClockOfLeader => (NodeUnits, "a_new_leader_with_an_estimate_ignores_its_wall_clock"),
+        Bug::IsolatedLeaderServes => (Node, "a_leader_without_a_majority_serves_no_stale_read"),
+        Bug::SleepingLeaderExpires => (NodeUnits, "a_paused_leader_resets_all_ages"),
+        Bug::ReadWithoutIndex => (Node, "an_acknowledged_put_is_visible_on_every_node"),
+        Bug::DeleteBeforeCommit => (NodeUnits, "a_delete_is_answered_only_after_the_local_apply"),
+        Bug::TtrLostAtFailover => (Node, "a_ttr_continues_through_an_election"),
+        Bug::StaleDiskVotes => (NodeUnits, "a_node_stops_if_a_peer_has_seen_a_higher_epoch_term_or_index"),
+        Bug::CopyTakesPart => (Node, "a_duplicate_of_a_running_node_stops_without_an_election"),
+        Bug::DeathUncounted => (Machine, "without_a_dead_letter_queue_a_converted_tube_buries_and_a_new_queue_drops"),
         Bug::NodeLossIsFailure => (Machine, "the_loss_of_a_node_costs_no_retry"),
-        Bug::OldLeaseSettles => (Machine, "an_older_lease_changes_nothing_and_work_that_was_done_late_is_not_repeated"),
-        Bug::FreedPlaceServesNobody => (Machine, "so_many_are_in_flight_and_whoever_waits_gets_the_next_when_one_ends"),
-        Bug::ConcurrencyIgnored => (Machine, "so_many_are_in_flight_and_whoever_waits_gets_the_next_when_one_ends"),
-        Bug::OrderLostInBackOff => (Machine, "of_an_ordered_key_the_next_starts_only_when_the_one_before_is_done_or_dead"),
-        Bug::TurnsIgnored => (Machine, "a_large_tenant_costs_a_small_one_a_single_messages_wait"),
-        Bug::BucketNeverEmpty => (Machine, "messages_start_no_quicker_than_the_rate"),
-        Bug::DuplicateTaken => (Machine, "a_second_message_of_the_same_is_a_duplicate_for_as_long_as_its_sender_said"),
-        Bug::RequestForgotten => (Machine, "a_repeated_request_gets_the_same_ids_and_tries_again_what_was_refused"),
-        Bug::ExpiresEarly => (Machine, "messages_that_are_too_old_go_and_never_early"),
-        Bug::LoopUnseen => (Machine, "no_sequence_of_policies_makes_a_loop_and_a_named_queue_stays"),
-        Bug::KeyDelayIgnored => (Machine, "a_message_in_turn_waits_for_the_delayed_messages_of_its_key"),
-        Bug::RunSkipsMessage => (Machine, "a_run_takes_one_key_first_and_blocks_it_until_all_are_settled"),
+        Bug::OldLeaseSettles => (Machine, "a_stale_lease_changes_nothing_and_a_late_ack_removes_the_message"),
+        Bug::FreedPlaceServesNobody => (Machine, "a_waiter_is_served_when_a_concurrency_slot_becomes_free"),
+        Bug::ConcurrencyIgnored => (Machine, "a_waiter_is_served_when_a_concurrency_slot_becomes_free"),
+        Bug::OrderLostInBackOff => (Machine, "an_ordered_key_delivers_its_next_message_only_after_the_previous_one_is_done"),
+        Bug::TurnsIgnored => (Machine, "a_fair_queue_delays_a_small_key_by_at_most_one_message"),
+        Bug::BucketNeverEmpty => (Machine, "deliveries_obey_the_rate_limit"),
+        Bug::DuplicateTaken => (Machine, "the_dedup_mode_determines_how_long_a_duplicate_is_ignored"),
+        Bug::RequestForgotten => (Machine, "a_retried_send_returns_the_same_ids_and_retries_refused_messages"),
+        Bug::ExpiresEarly => (Machine, "messages_expire_after_the_retention_period_and_not_before"),
+        Bug::LoopUnseen => (Machine, "dead_letter_queues_cannot_form_a_loop_or_be_dropped_while_in_use"),
+        Bug::KeyDelayIgnored => (Machine, "a_message_that_keeps_key_order_waits_for_delayed_messages"),
+        Bug::RunSkipsMessage => (Machine, "a_consecutive_pull_takes_one_key_first_and_blocks_it_until_all_are_settled"),
     }
 }
 
 /// What should find a bug, the cheapest first.
-pub(super) fn instruments(bug: Bug) -> &'static [Instrument] {
+pub(super) fn suites(bug: Bug) -> &'static [Suite] {
     match bug {
         Bug::DedupeNotInSnapshot
         | Bug::IdCounterNotInSnapshot

@@ -9,31 +9,31 @@ use std::{
 use serde_json::{Value, json};
 use trellis_types::seeded::Bug;
 
-use super::{build::Suites, hunt::Course, instrument::Instrument};
+use super::{build::Artifacts, runner::Outcome, suite::Suite};
 
 /// One instrument that found a bug.
-pub(super) struct Found {
-    pub(super) instrument: Instrument,
+pub(super) struct Detection {
+    pub(super) suite: Suite,
     pub(super) test: String,
     pub(super) message: String,
-    pub(super) after: Duration,
+    pub(super) elapsed: Duration,
 }
 
 /// The table, and the same as one JSON object a line for `make fault-report`.
 pub(super) struct Report {
     results: File,
     commit: String,
-    rows: Vec<(Bug, Option<Found>)>,
+    rows: Vec<(Bug, Option<Detection>)>,
 }
 
 impl Report {
     /// Results go to the file that `SEEDED_RESULTS` names, else to one beside what is built. What
     /// an earlier run found stays; the newest line of a bug counts.
-    pub(super) fn begin(root: &Path, suites: &Suites) -> anyhow::Result<Self> {
+    pub(super) fn open(root: &Path, artifacts: &Artifacts) -> anyhow::Result<Self> {
         let path = std::env::var_os("SEEDED_RESULTS")
-            .map_or_else(|| suites.folder.join("results.jsonl"), Into::into);
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
+            .map_or_else(|| artifacts.dir.join("results.jsonl"), Into::into);
+        if let Some(dir) = path.parent() {
+            fs::create_dir_all(dir)?;
         }
         println!("results: {}", path.display());
         let results = File::options().create(true).append(true).open(path)?;
@@ -53,61 +53,67 @@ impl Report {
     }
 
     /// How a story or an instrument fared without a bug. True if it objects to nothing.
-    pub(super) fn control(&self, name: &str, course: &Course) -> bool {
-        let (passes, words) = match course {
-            Course::Nothing { after } => (true, format!("passes ({:.0} s)", after.as_secs_f64())),
-            Course::Found { test, message, .. } => (false, format!("FAILS: {test}: {message}")),
-            Course::GivenUp { .. } => (false, "came to nothing".to_owned()),
+    pub(super) fn print_control(&self, name: &str, outcome: &Outcome) -> bool {
+        let (passes, summary) = match outcome {
+            Outcome::Passed { elapsed } => {
+                (true, format!("passes ({:.0} s)", elapsed.as_secs_f64()))
+            }
+            Outcome::Failed { test, message, .. } => (false, format!("FAILS: {test}: {message}")),
+            Outcome::Inconclusive { .. } => (false, "came to nothing".to_owned()),
         };
-        println!("no bug: {name} {words}");
+        println!("no bug: {name} {summary}");
         passes
     }
 
     /// Says at once what came of one attempt.
-    pub(super) fn tried(&self, bug: Bug, instrument: Instrument, course: &Course) {
-        let words = match course {
-            Course::Nothing { after } => format!("finds nothing in {:.0} s", after.as_secs_f64()),
-            Course::Found {
+    pub(super) fn print_attempt(&self, bug: Bug, suite: Suite, outcome: &Outcome) {
+        let summary = match outcome {
+            Outcome::Passed { elapsed } => {
+                format!("finds nothing in {:.0} s", elapsed.as_secs_f64())
+            }
+            Outcome::Failed {
                 test,
                 message,
-                after,
+                elapsed,
             } => {
                 format!(
                     "finds it in {:.1} s: {test}: {message}",
-                    after.as_secs_f64()
+                    elapsed.as_secs_f64()
                 )
             }
-            Course::GivenUp { after } => format!("given up after {:.0} s", after.as_secs_f64()),
+            Outcome::Inconclusive { elapsed } => {
+                format!("given up after {:.0} s", elapsed.as_secs_f64())
+            }
         };
-        println!("{}: {} {words}", bug.name(), instrument.name());
+        println!("{}: {} {summary}", bug.name(), suite.name());
     }
 
     /// What became of one bug.
     pub(super) fn add(
         &mut self,
         bug: Bug,
-        mut found: Vec<Found>,
-        tried: Vec<Instrument>,
+        mut found: Vec<Detection>,
+        tried: Vec<Suite>,
     ) -> anyhow::Result<()> {
-        let by: Vec<Value> = found
+        let found_by: Vec<Value> = found
             .iter()
             .map(|found| {
                 json!({
-                    "instrument": found.instrument.name(),
+                    "instrument": found.suite.name(),
                     "test": found.test,
                     "message": found.message,
-                    "seconds": (found.after.as_secs_f64() * 10.0).round() / 10.0,
+                    "seconds": (found.elapsed.as_secs_f64() * 10.0).round() / 10.0,
                 })
             })
             .collect();
-        let mut tried: Vec<&str> = tried.iter().map(|one| one.name()).collect();
+        let mut tried: Vec<&str> = tried.iter().map(|suite| suite.name()).collect();
         tried.dedup();
         let line = json!({
             "seeded_bug": bug.name(),
             "does": bug.does(),
             "like": bug.like(),
-            "found": !by.is_empty(),
-            "by": by,
+            "found": !found_by.is_empty(),
+            "by": found_by,
             "tried": tried,
             "commit": self.commit,
         });
@@ -119,7 +125,7 @@ impl Report {
     }
 
     /// Prints the table.
-    pub(super) fn close(self) -> anyhow::Result<()> {
+    pub(super) fn print_table(self) -> anyhow::Result<()> {
         println!(
             "\n{:<27} {:<11} {:>7}  test: what it says",
             "bug", "found by", "after"
@@ -129,8 +135,8 @@ impl Report {
                 Some(found) => println!(
                     "{:<27} {:<11} {:>5.1} s  {}: {}",
                     bug.name(),
-                    found.instrument.name(),
-                    found.after.as_secs_f64(),
+                    found.suite.name(),
+                    found.elapsed.as_secs_f64(),
                     found.test,
                     found.message.chars().take(160).collect::<String>(),
                 ),

@@ -74,7 +74,7 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
             nextest.env("NEXTEST_TEST_THREADS", (cores * SLOTS_PER_CORE).to_string());
         }
         nextest.args(args);
-        succeeded = follow(nextest, &mut report).context("cargo nextest run")?;
+        succeeded = run_and_collect(nextest, &mut report).context("cargo nextest run")?;
     }
     Ok(summarize(&mut report, &skipped) && succeeded)
 }
@@ -111,7 +111,9 @@ fn exclude_unmet<'a>(
     let mut skipped = BTreeMap::new();
     let mut setups = BTreeSet::new();
     wanted.retain(|group, count| {
-        let names = group.iter().flat_map(|at| &tiers.groups[*at].requires);
+        let names = group
+            .iter()
+            .flat_map(|index| &tiers.groups[*index].requires);
         let requirements = names.map(|name| &tiers.requirements[name]);
         let unmet = requirements.clone().find(|requirement| {
             !*is_met.entry(&requirement.probe).or_insert_with(|| {
@@ -166,7 +168,7 @@ fn nextest(root: &Path, subcommand: &str) -> Command {
 }
 
 /// Runs a command, and copies both of its output streams to standard output and into the report.
-fn follow(mut command: Command, report: &mut Report) -> Result<bool> {
+fn run_and_collect(mut command: Command, report: &mut Report) -> Result<bool> {
     let (output, writer) = std::io::pipe()?;
     let mut child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
     // The command holds the write end of the pipe, which would prevent the end of file.

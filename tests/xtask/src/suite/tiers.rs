@@ -64,7 +64,7 @@ impl Tiers {
         let mut assigned = vec![None; tests.len()];
         for (index, group) in self.groups.iter().enumerate() {
             for pattern in &group.tests {
-                let (binary, prefix) = split(pattern);
+                let (binary, prefix) = split_pattern(pattern);
                 let mut is_used = false;
                 for (test, slot) in tests.iter().zip(&mut assigned) {
                     if test.binary == binary && test.name.starts_with(prefix) {
@@ -92,7 +92,7 @@ impl Tiers {
             .filter(|index| runs(Some(*index)) != includes_rest)
             .flat_map(|index| &self.groups[index].tests)
             .map(|pattern| {
-                let (binary, prefix) = split(pattern);
+                let (binary, prefix) = split_pattern(pattern);
                 format!(" | (binary_id(={binary}) & test(#{prefix}*))")
             })
             .collect();
@@ -110,7 +110,7 @@ pub(super) fn check_tier(name: &str) -> Result<()> {
     Ok(())
 }
 
-fn split(pattern: &str) -> (&str, &str) {
+fn split_pattern(pattern: &str) -> (&str, &str) {
     pattern.split_once(' ').unwrap_or((pattern, ""))
 }
 

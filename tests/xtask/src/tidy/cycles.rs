@@ -71,7 +71,7 @@ mod tests {
 
     /// Checks a crate in which `b` depends on `a`. The arguments are appended to `lib.rs` and `a.rs`.
     fn findings(lib: &str, a: &str) -> Vec<String> {
-        let tree = Tree::of(&[
+        let tree = Tree::from_files(&[
             (
                 "crates/api/src/lib.rs",
                 &format!("mod a; mod b; struct Root; {lib}"),
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn only_the_listed_crates_are_checked() {
         for (name, count) in [("service", 1), ("node", 0)] {
-            let tree = Tree::of(&[
+            let tree = Tree::from_files(&[
                 (
                     &format!("crates/{name}/src/lib.rs"),
                     "mod a; struct R(a::A);",

@@ -2,7 +2,7 @@
 
 use super::{Finding, Tree};
 
-const PROMISED: &[&str] = &[
+const REQUIRED_DOCUMENTS: &[&str] = &[
     "README.md",
     "CHANGELOG.md",
     "CONTRIBUTING.md",
@@ -18,22 +18,19 @@ const PROMISED: &[&str] = &[
 ];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
-    let mut findings: Vec<_> = PROMISED
+    let mut findings: Vec<_> = REQUIRED_DOCUMENTS
         .iter()
-        .filter(|path| !tree.has(path))
+        .filter(|path| !tree.contains(path))
         .map(|path| Finding::new(path, 0, "this document is missing"))
         .collect();
-    unlisted(tree, &mut findings);
-    for file in tree.ending(".md") {
+    check_exit_codes(tree, &mut findings);
+    for file in tree.with_suffix(".md") {
         for (number, line) in file.lines() {
             for target in links(line) {
                 let path = resolve(&file.path, target);
-                let folder = format!("{}/", path.trim_end_matches('/'));
-                if !tree.has(&path)
-                    && !tree
-                        .files
-                        .iter()
-                        .any(|other| other.path.starts_with(&folder))
+                let dir = format!("{}/", path.trim_end_matches('/'));
+                if !tree.contains(&path)
+                    && !tree.files.iter().any(|other| other.path.starts_with(&dir))
                 {
                     findings.push(Finding::new(
                         &file.path,
@@ -48,13 +45,13 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 }
 
 /// Every exit code is documented. The settings reference is generated, so it needs no check.
-fn unlisted(tree: &Tree, findings: &mut Vec<Finding>) {
+fn check_exit_codes(tree: &Tree, findings: &mut Vec<Finding>) {
     let document = "docs/operations.md";
-    let text_of = |path: &str| tree.files.iter().find(|file| file.path == path);
-    let Some(operations) = text_of(document) else {
+    let find_file = |path: &str| tree.files.iter().find(|file| file.path == path);
+    let Some(operations) = find_file(document) else {
         return;
     };
-    let exits = text_of("crates/cli/src/exit.rs")
+    let exits = find_file("crates/cli/src/exit.rs")
         .and_then(|file| file.text.split("enum Exit {").nth(1))
         .and_then(|text| text.split("\n}").next())
         .unwrap_or_default();
@@ -103,8 +100,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operator_finds_every_exit_code() {
-        let tree = Tree::of(&[
+    fn an_undocumented_exit_code_is_reported() {
+        let tree = Tree::from_files(&[
             ("docs/operations.md", "\n| 0 | stopped |\n"),
             (
                 "crates/cli/src/exit.rs",
@@ -112,13 +109,13 @@ mod tests {
             ),
         ]);
         let mut findings = Vec::new();
-        unlisted(&tree, &mut findings);
+        check_exit_codes(&tree, &mut findings);
         let texts: Vec<_> = findings.iter().map(|it| it.text.as_str()).collect();
         assert_eq!(texts, ["the exit code 74 is missing"]);
     }
 
     #[test]
-    fn links_are_followed_from_where_they_stand() {
+    fn links_are_resolved_relative_to_their_document() {
         assert_eq!(
             resolve("docs/adr/0001-rows.md", "../ARCHITECTURE.md"),
             "docs/ARCHITECTURE.md"

@@ -31,13 +31,13 @@ fn resolve(root: &Path, selection: &[&str]) -> anyhow::Result<String> {
 }
 
 fn compare(workspace: &str, unified: &str) -> Vec<Finding> {
-    let lacking = &libraries(workspace) - &libraries(unified);
+    let missing = &libraries(workspace) - &libraries(unified);
     let finding = |(package, features)| {
         let text =
             format!("depend on {package} with the features [{features}], as the workspace does");
         Finding::new(MANIFEST, 0, text)
     };
-    lacking.into_iter().map(finding).collect()
+    missing.into_iter().map(finding).collect()
 }
 
 /// Package and features. A package without a library cannot be a dependency.
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_library_with_other_features_is_named() {
+    fn a_library_with_different_features_is_reported() {
         let workspace = "server v1|||\ntokio v1|rt,test-util|tokio|\n\nlog v1||log| (*)\n";
         let findings = compare(workspace, "tokio v1|rt|tokio|\nlog v1||log|\n");
         let texts: Vec<_> = findings.iter().map(|finding| &finding.text).collect();

@@ -7,13 +7,16 @@ const FRONTENDS: &[&str] = &["crates/http/src/api", "crates/http/src/adf"];
 /// Code that a frontend must not contain, and what it does.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("Command::", "builds a state machine command"),
-    ("Told", "unpacks a state machine reply"),
+    ("ManagedReply", "unpacks a state machine reply"),
     (".routing()", "reads the routing table"),
 ];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for file in tree.ending(".rs").filter(|file| is_frontend(&file.path)) {
+    for file in tree
+        .with_suffix(".rs")
+        .filter(|file| is_frontend(&file.path))
+    {
         for (number, code) in file.code_lines() {
             for (pattern, effect) in FORBIDDEN {
                 if contains_whole(code, pattern) {
@@ -48,7 +51,7 @@ mod tests {
     const VIOLATIONS: &str = "queue::Command::Send(send);\nuse queue::{Told};\nmembers.routing();";
 
     fn lines(path: &str, text: &str) -> Vec<usize> {
-        let findings = check(&Tree::of(&[(path, text)]));
+        let findings = check(&Tree::from_files(&[(path, text)]));
         findings.iter().map(|finding| finding.line).collect()
     }
 

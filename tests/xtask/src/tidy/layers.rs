@@ -23,10 +23,10 @@ const LAYERS: &[(&str, u8)] = &[
 ];
 
 /// Crates that know no task, clock, chance or I/O.
-const PURE: &[&str] = &["types", "queue", "wire", "api"];
+const PURE_CRATES: &[&str] = &["types", "queue", "wire", "api"];
 
 /// Libraries that bring them.
-const IMPURE: &[&str] = &[
+const IMPURE_LIBRARIES: &[&str] = &[
     "async-trait",
     "axum",
     "futures",
@@ -46,42 +46,42 @@ const IMPURE: &[&str] = &[
 ];
 
 /// A library that only the code under these paths may name.
-struct Home {
+struct Restriction {
     library: &'static str,
     paths: &'static [&'static str],
 }
 
-const HOMES: &[Home] = &[
+const RESTRICTIONS: &[Restriction] = &[
     // `store` implements openraft's log storage; its suite for storages is run in store's tests.
-    Home {
+    Restriction {
         library: "openraft",
         paths: &[
             "crates/consensus/",
             "crates/store/src/log",
-            "crates/store/src/stories/",
+            "crates/store/src/tests/",
             "crates/store/tests/",
             // Micro-benchmarks of the log.
             "tests/bench/benches/micro/store.rs",
         ],
     },
-    Home {
+    Restriction {
         library: "rocksdb",
         paths: &["crates/store/"],
     },
-    Home {
+    Restriction {
         library: "rustls",
         // A client that knows TLS, for tests.
         paths: &["crates/tls/", "tests/testkit/src/certificates.rs"],
     },
-    Home {
+    Restriction {
         library: "axum",
         paths: &["crates/http/"],
     },
-    Home {
+    Restriction {
         library: "reqwest",
         paths: &["crates/push/"],
     },
-    Home {
+    Restriction {
         library: "tonic",
         paths: &[
             "crates/rpc/",
@@ -95,20 +95,26 @@ const HOMES: &[Home] = &[
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for manifest in tree.ending("Cargo.toml") {
+    for manifest in tree.with_suffix("Cargo.toml") {
         check_manifest(manifest, &mut findings);
     }
-    for file in tree.ending(".rs") {
-        for home in HOMES {
-            if home.paths.iter().any(|path| file.path.starts_with(path))
+    for file in tree.with_suffix(".rs") {
+        for restriction in RESTRICTIONS {
+            if restriction
+                .paths
+                .iter()
+                .any(|path| file.path.starts_with(path))
                 || file.path.starts_with("tests/xtask/")
             {
                 continue;
             }
             for (number, code) in file.code_lines() {
-                if names_library(code, home.library) {
-                    let text =
-                        format!("{} is used only in {}", home.library, home.paths.join(", "));
+                if uses_library(code, restriction.library) {
+                    let text = format!(
+                        "{} is used only in {}",
+                        restriction.library,
+                        restriction.paths.join(", ")
+                    );
                     findings.push(Finding::new(&file.path, number, text));
                 }
             }
@@ -118,7 +124,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 }
 
 /// True for `library::…`, `use library;` and the like, not for a longer word or a word in prose.
-fn names_library(code: &str, library: &str) -> bool {
+fn uses_library(code: &str, library: &str) -> bool {
     let path = format!("{library}::");
     let starts_word = |at: usize| {
         !code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == ':' || c == '.')
@@ -131,7 +137,9 @@ fn check_manifest(manifest: &SourceFile, findings: &mut Vec<Finding>) {
     let error = |text: String| Finding::new(&manifest.path, 0, text);
     let table: toml::Table = match manifest.text.parse() {
         Ok(table) => table,
-        Err(bad) => return findings.push(error(format!("not TOML: {}", bad.message()))),
+        Err(parse_error) => {
+            return findings.push(error(format!("not TOML: {}", parse_error.message())));
+        }
     };
     // A fuzz target is a workspace of its own: it is built by another compiler, with other flags.
     if !table.contains_key("package") || table.contains_key("workspace") {
@@ -148,9 +156,9 @@ fn check_manifest(manifest: &SourceFile, findings: &mut Vec<Finding>) {
         ));
     }
 
-    let folder = manifest.path.trim_end_matches("/Cargo.toml");
+    let dir = manifest.path.trim_end_matches("/Cargo.toml");
     // What tests and measures may depend on any layer.
-    let Some(crate_name) = folder.strip_prefix("crates/") else {
+    let Some(crate_name) = dir.strip_prefix("crates/") else {
         return;
     };
     let Some(layer) = layer_of(crate_name) else {
@@ -166,16 +174,19 @@ fn check_manifest(manifest: &SourceFile, findings: &mut Vec<Finding>) {
             continue;
         };
         for name in dependencies.keys() {
-            if PURE.contains(&crate_name) && !tests_only && IMPURE.contains(&name.as_str()) {
+            if PURE_CRATES.contains(&crate_name)
+                && !tests_only
+                && IMPURE_LIBRARIES.contains(&name.as_str())
+            {
                 findings.push(error(format!(
                     "{crate_name} is pure: it can't depend on {name}"
                 )));
             }
-            let Some(ours) = name.strip_prefix("trellis-") else {
+            let Some(dependency) = name.strip_prefix("trellis-") else {
                 continue;
             };
-            match layer_of(ours) {
-                Some(lower) if lower >= layer => findings.push(error(format!("{crate_name} is on layer {layer}: it depends only on lower layers, not on {name}"))),
+            match layer_of(dependency) {
+                Some(dependency_layer) if dependency_layer >= layer => findings.push(error(format!("{crate_name} is on layer {layer}: it depends only on lower layers, not on {name}"))),
                 None if !tests_only => findings.push(error(format!(
                     "{name} is for tests: it belongs in [dev-dependencies]"
                 ))),
@@ -197,7 +208,7 @@ mod tests {
     use super::*;
 
     fn findings(path: &str, text: &str) -> Vec<String> {
-        check(&Tree::of(&[(path, text)]))
+        check(&Tree::from_files(&[(path, text)]))
             .into_iter()
             .map(|finding| finding.text)
             .collect()
@@ -209,26 +220,26 @@ mod tests {
 
     #[test]
     fn a_crate_may_use_lower_layers_and_no_others() {
-        let down = manifest("[dependencies]\ntrellis-queue.workspace = true\n");
-        assert!(findings("crates/rpc/Cargo.toml", &down).is_empty());
+        let lower_layer = manifest("[dependencies]\ntrellis-queue.workspace = true\n");
+        assert!(findings("crates/rpc/Cargo.toml", &lower_layer).is_empty());
 
-        let level = manifest("[dependencies]\ntrellis-store.workspace = true\n");
+        let same_layer = manifest("[dependencies]\ntrellis-store.workspace = true\n");
         assert_eq!(
-            findings("crates/node/Cargo.toml", &level).len(),
+            findings("crates/node/Cargo.toml", &same_layer).len(),
             1,
             "node and store share a layer"
         );
 
-        let up = manifest("[dev-dependencies]\ntrellis-node.workspace = true\n");
+        let higher_layer = manifest("[dev-dependencies]\ntrellis-node.workspace = true\n");
         assert_eq!(
-            findings("crates/queue/Cargo.toml", &up).len(),
+            findings("crates/queue/Cargo.toml", &higher_layer).len(),
             1,
             "not even in tests"
         );
     }
 
     #[test]
-    fn the_heart_stays_pure() {
+    fn a_pure_crate_may_not_depend_on_tokio() {
         let tokio = manifest("[dependencies]\ntokio.workspace = true\n");
         assert_eq!(findings("crates/queue/Cargo.toml", &tokio).len(), 1);
         assert!(findings("crates/node/Cargo.toml", &tokio).is_empty());
@@ -243,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn openraft_is_named_only_at_home() {
+    fn openraft_is_rejected_outside_its_allowed_paths() {
         assert_eq!(
             findings("crates/node/src/a.rs", "use openraft::Raft;\n").len(),
             1

@@ -2,16 +2,16 @@
 
 use super::{Finding, Tree};
 
-const EMPTY: &[&str] = &[
+const VAGUE_NAMES: &[&str] = &[
     "manager", "handler", "helper", "util", "utils", "helpers", "handlers", "managers", "common",
     "misc",
 ];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for file in tree.ending(".rs") {
+    for file in tree.with_suffix(".rs") {
         for part in file.path.trim_end_matches(".rs").split('/') {
-            if EMPTY.contains(&part) {
+            if VAGUE_NAMES.contains(&part) {
                 findings.push(Finding::new(
                     &file.path,
                     0,
@@ -20,9 +20,9 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
             }
         }
         for (number, code) in file.code_lines() {
-            if let Some(name) = declared(code) {
+            if let Some(name) = declared_name(code) {
                 let lower = name.to_lowercase();
-                if EMPTY.iter().any(|word| {
+                if VAGUE_NAMES.iter().any(|word| {
                     lower == *word
                         || (lower.ends_with(word) && name.len() > word.len() && is_camel(name))
                 }) {
@@ -43,7 +43,7 @@ fn is_camel(name: &str) -> bool {
 }
 
 /// The name that a line declares as a type, trait or module.
-fn declared(code: &str) -> Option<&str> {
+fn declared_name(code: &str) -> Option<&str> {
     let mut words = code
         .split_whitespace()
         .skip_while(|word| word.starts_with("pub"));
@@ -66,8 +66,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_words_are_refused_as_files_modules_and_types() {
-        let tree = Tree::of(&[
+    fn vague_names_of_files_modules_and_types_are_rejected() {
+        let tree = Tree::from_files(&[
             ("crates/a/src/util.rs", ""),
             (
                 "crates/a/src/b.rs",

@@ -6,7 +6,7 @@ use super::{Finding, Tree};
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for file in tree.ending(".proto") {
+    for file in tree.with_suffix(".proto") {
         // Numbers seen, by nesting: a oneof shares its message's numbers, a nested message has its own.
         let mut scopes: Vec<Scope> = Vec::new();
         for (number, line) in file.code_lines() {
@@ -18,7 +18,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                     scopes.pop();
                 } else if let Some(field) = field_number(word)
                     && let Some(scope) = scopes.iter_mut().rev().find(|scope| !scope.is_oneof)
-                    && let Some(first) = scope.seen.insert(field, number)
+                    && let Some(first) = scope.first_lines.insert(field, number)
                 {
                     let text =
                         format!("number {field} is taken in line {first} of the same message");
@@ -41,13 +41,13 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
 struct Scope {
     is_oneof: bool,
     /// Field number → the line where it was given.
-    seen: BTreeMap<u32, usize>,
+    first_lines: BTreeMap<u32, usize>,
 }
 
 impl Scope {
-    fn opened_by(words: &str) -> Self {
+    fn opened_by(header: &str) -> Self {
         Self {
-            is_oneof: words.trim_start().starts_with("oneof"),
+            is_oneof: header.trim_start().starts_with("oneof"),
             ..Self::default()
         }
     }
@@ -71,9 +71,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_given_once_per_message() {
+    fn a_field_number_must_be_unique_within_its_message() {
         let text = "package trellis.queue;\nmessage A {\n  uint64 a = 1;\n  oneof b {\n    bytes c = 1;\n  }\n}\nmessage D { uint64 a = 1; }\n";
-        let lines: Vec<_> = check(&Tree::of(&[("proto/a.proto", text)]))
+        let lines: Vec<_> = check(&Tree::from_files(&[("proto/a.proto", text)]))
             .into_iter()
             .map(|f| f.line)
             .collect();

@@ -8,15 +8,15 @@ const SOURCE: &str = "crates/types/src/seeded.rs";
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut object = |path: &str, number: usize, text: &str| {
+    let mut report = |path: &str, number: usize, text: &str| {
         findings.push(Finding::new(path, number, text));
     };
-    for file in tree.ending("Cargo.toml") {
+    for file in tree.with_suffix("Cargo.toml") {
         for (number, line) in file.lines() {
             let code = line.split('#').next().unwrap_or_default().trim();
-            let here = file.path == MANIFEST && code == "seeded-bugs = []";
-            if code.contains("seeded-bugs") && !here {
-                object(
+            let is_definition = file.path == MANIFEST && code == "seeded-bugs = []";
+            if code.contains("seeded-bugs") && !is_definition {
+                report(
                     &file.path,
                     number,
                     "no manifest turns seeded-bugs on: `cargo xtask seeded-bugs` does, for itself",
@@ -24,13 +24,13 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
             }
         }
     }
-    for file in tree.ending(".rs") {
+    for file in tree.with_suffix(".rs") {
         if file.path == SOURCE || file.path.starts_with("tests/xtask/") {
             continue;
         }
         for (number, code) in file.code_lines() {
             if code.contains("\"seeded-bugs\"") {
-                object(
+                report(
                     &file.path,
                     number,
                     "the feature seeded-bugs changes one file: ask `planted` instead",
@@ -46,12 +46,12 @@ mod tests {
     use super::*;
 
     fn lines(path: &str, text: &str) -> Vec<usize> {
-        let findings = check(&Tree::of(&[(path, text)]));
+        let findings = check(&Tree::from_files(&[(path, text)]));
         findings.into_iter().map(|finding| finding.line).collect()
     }
 
     #[test]
-    fn only_its_own_manifest_names_the_feature_and_nothing_turns_it_on() {
+    fn a_manifest_may_define_the_feature_but_not_enable_it() {
         assert!(lines(MANIFEST, "[features]\n# seeded-bugs\nseeded-bugs = []\n").is_empty());
         assert_eq!(lines(MANIFEST, "default = [\"seeded-bugs\"]\n"), [1]);
         let dependency = "trellis-types = { features = [\"seeded-bugs\"] }\n";
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_file_knows_whether_it_is_on() {
+    fn only_one_source_file_may_test_the_feature() {
         let code = "#[cfg(feature = \"seeded-bugs\")]\nfn bug() {}\n";
         assert!(lines(SOURCE, code).is_empty());
         assert_eq!(lines("crates/node/src/a.rs", code), [1]);

@@ -2,12 +2,12 @@
 
 use super::{Finding, Tree};
 
-const LINES_GOOD: usize = 500;
+const LINES_WARNING: usize = 500;
 const LINES_MAX: usize = 1000;
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for file in tree.ending(".rs") {
+    for file in tree.with_suffix(".rs") {
         match file.text.lines().count() {
             lines if lines > LINES_MAX => {
                 findings.push(Finding::new(
@@ -16,11 +16,11 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
                     format!("{lines} lines, at most {LINES_MAX}: split it"),
                 ));
             }
-            lines if lines > LINES_GOOD => {
+            lines if lines > LINES_WARNING => {
                 findings.push(Finding::warning(
                     &file.path,
                     0,
-                    format!("{lines} lines: above {LINES_GOOD} it wants splitting"),
+                    format!("{lines} lines: above {LINES_WARNING} it wants splitting"),
                 ));
             }
             _ => {}
@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn long_is_a_warning_and_too_long_an_error() {
-        let tree = Tree::of(&[
+        let tree = Tree::from_files(&[
             ("a.rs", &"\n".repeat(500)),
             ("b.rs", &"\n".repeat(501)),
             ("c.rs", &"\n".repeat(1001)),

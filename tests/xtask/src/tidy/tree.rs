@@ -66,18 +66,21 @@ impl Tree {
     }
 
     /// The files whose names end so, `.rs` for instance.
-    pub(crate) fn ending<'a>(&'a self, suffix: &'a str) -> impl Iterator<Item = &'a SourceFile> {
+    pub(crate) fn with_suffix<'a>(
+        &'a self,
+        suffix: &'a str,
+    ) -> impl Iterator<Item = &'a SourceFile> {
         self.files
             .iter()
             .filter(move |file| file.path.ends_with(suffix))
     }
 
-    pub(crate) fn has(&self, path: &str) -> bool {
+    pub(crate) fn contains(&self, path: &str) -> bool {
         self.files.iter().any(|file| file.path == path)
     }
 
     #[cfg(test)]
-    pub(crate) fn of(files: &[(&str, &str)]) -> Self {
+    pub(crate) fn from_files(files: &[(&str, &str)]) -> Self {
         let file = |&(path, text): &(&str, &str)| SourceFile {
             path: path.into(),
             text: text.into(),

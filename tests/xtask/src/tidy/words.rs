@@ -3,7 +3,7 @@
 use super::{Finding, Tree};
 
 /// In Rust code: left-overs, and tests that do not run.
-const IN_RUST: &[(&str, &str)] = &[
+const BANNED_IN_RUST: &[(&str, &str)] = &[
     ("todo!", "unfinished"),
     ("unimplemented!", "unfinished"),
     ("dbg!", "left over from a search"),
@@ -14,7 +14,7 @@ const IN_RUST: &[(&str, &str)] = &[
 ];
 
 /// In any text: left-overs, and paths of one machine.
-const ANYWHERE: &[(&str, &str)] = &[
+const BANNED_EVERYWHERE: &[(&str, &str)] = &[
     ("/root/", "a path of one machine"),
     ("/work/", "a path of one machine"),
     ("<<<<<<< ", "left over from a merge"),
@@ -29,7 +29,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
             continue;
         }
         for (number, line) in file.lines() {
-            for (word, reason) in ANYWHERE {
+            for (word, reason) in BANNED_EVERYWHERE {
                 if line.contains(word) {
                     findings.push(Finding::new(
                         &file.path,
@@ -43,7 +43,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
             continue;
         }
         for (number, code) in file.code_lines() {
-            for (word, reason) in IN_RUST {
+            for (word, reason) in BANNED_IN_RUST {
                 if code.contains(word) {
                     findings.push(Finding::new(
                         &file.path,
@@ -73,8 +73,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn left_overs_are_found_in_code_and_not_in_comments() {
-        let tree = Tree::of(&[(
+    fn banned_words_are_reported_in_code_but_not_in_comments() {
+        let tree = Tree::from_files(&[(
             "crates/a/src/b.rs",
             "fn f() { todo!() }\n// no todo! here\n#[ignore]\n",
         )]);
@@ -86,8 +86,8 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_says_what_it_is() {
-        let tree = Tree::of(&[
+    fn a_crate_root_must_start_with_a_module_comment() {
+        let tree = Tree::from_files(&[
             ("crates/a/src/lib.rs", "pub mod b;\n"),
             ("crates/c/src/lib.rs", "//! Words.\n"),
         ]);

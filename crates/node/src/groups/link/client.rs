@@ -17,8 +17,8 @@ use trellis_types::GroupId;
 
 use super::{codec, forward::rotated_addresses, session::EventCallback};
 use crate::{
-    CloseReason, Core, PeerCalls,
-    groups::{LegEnd, LegEvent, LegRequest},
+    CloseReason, DataPlane, PeerCalls,
+    groups::{GroupEvent, GroupRequest, GroupSessionEnd},
 };
 
 /// How long a node may take to accept a stream.
@@ -31,10 +31,10 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
 
 #[derive(Default)]
-pub(crate) struct Links(Mutex<Pool>);
+pub(crate) struct LinkPool(Mutex<LinkPoolState>);
 
 #[derive(Default)]
-struct Pool {
+struct LinkPoolState {
     /// The open links, by node address.
     links: HashMap<String, Arc<Link>>,
     /// Incremented when a node of the group is lost, so that the next session uses another node.
@@ -42,23 +42,23 @@ struct Pool {
 }
 
 struct Link {
-    requests: mpsc::UnboundedSender<pb::SessionUp>,
+    requests: mpsc::UnboundedSender<pb::LinkRequest>,
     /// `None` once the link has closed.
-    sessions: Mutex<Option<Sessions>>,
+    sessions: Mutex<Option<SessionCallbacks>>,
 }
 
 #[derive(Default)]
-struct Sessions {
-    last: u64,
+struct SessionCallbacks {
+    last_id: u64,
     /// The event callback of each session.
-    all: HashMap<u64, EventCallback>,
+    by_id: HashMap<u64, EventCallback>,
 }
 
 /// A handle to a session in another group. Dropping it ends the session; requests already sent are still
 /// executed.
 pub(crate) struct RemoteSession {
     link: Arc<Link>,
-    session: u64,
+    id: u64,
     /// The client's connection broke.
     disconnected: bool,
     /// The client's address, until it is sent with the first request.
@@ -66,10 +66,10 @@ pub(crate) struct RemoteSession {
 }
 
 impl RemoteSession {
-    fn new(link: Arc<Link>, session: u64) -> Self {
+    fn new(link: Arc<Link>, id: u64) -> Self {
         Self {
             link,
-            session,
+            id,
             disconnected: false,
             address: String::new(),
         }
@@ -80,12 +80,12 @@ impl RemoteSession {
         self.disconnected = true;
     }
 
-    pub(crate) fn send(&mut self, up: LegRequest) {
-        let up = Some(codec::encode_leg_request(up));
+    pub(crate) fn send(&mut self, request: GroupRequest) {
+        let request = Some(codec::encode_group_request(request));
         // If the link has closed, the session is about to receive its final event.
-        let _ = self.link.requests.send(pb::SessionUp {
-            session: self.session,
-            up,
+        let _ = self.link.requests.send(pb::LinkRequest {
+            session: self.id,
+            request,
             disconnected: false,
             address: std::mem::take(&mut self.address),
         });
@@ -95,11 +95,11 @@ impl RemoteSession {
 impl Drop for RemoteSession {
     fn drop(&mut self) {
         if let Some(sessions) = &mut *self.link.sessions.lock() {
-            sessions.all.remove(&self.session);
+            sessions.by_id.remove(&self.id);
         }
-        let _ = self.link.requests.send(pb::SessionUp {
-            session: self.session,
-            up: None,
+        let _ = self.link.requests.send(pb::LinkRequest {
+            session: self.id,
+            request: None,
             disconnected: self.disconnected,
             address: String::new(),
         });
@@ -109,41 +109,47 @@ impl Drop for RemoteSession {
 /// Opens a session on a node of a group. Requests are buffered until the node accepts the stream. If it never
 /// does, none of them is executed.
 pub(crate) fn open(
-    core: &Core,
+    data_plane: &DataPlane,
     group: Option<&GroupEntry>,
     client: Option<IpAddr>,
     on_event: EventCallback,
 ) -> RemoteSession {
-    let found = group.and_then(|group| try_open(core, group, &on_event));
-    let mut session = found.unwrap_or_else(|| {
-        on_event(LegEvent::Ended(LegEnd::Unreached));
+    let opened = group.and_then(|group| try_open(data_plane, group, &on_event));
+    let mut session = opened.unwrap_or_else(|| {
+        on_event(GroupEvent::Ended(GroupSessionEnd::Unreachable));
         let (link, _) = Link::new(None);
         RemoteSession::new(link, 0)
     });
-    session.address = client.map(|it| it.to_string()).unwrap_or_default();
+    session.address = client
+        .map(|address| address.to_string())
+        .unwrap_or_default();
     session
 }
 
-fn try_open(core: &Core, group: &GroupEntry, on_event: &EventCallback) -> Option<RemoteSession> {
-    let peers = core.0.peers()?;
-    let mut pool = core.0.groups.links.0.lock();
+fn try_open(
+    data_plane: &DataPlane,
+    group: &GroupEntry,
+    on_event: &EventCallback,
+) -> Option<RemoteSession> {
+    let peers = data_plane.0.peers()?;
+    let mut pool = data_plane.0.sharding.links.0.lock();
     let rotation = pool
         .rotations
         .get(&group.number)
         .copied()
         .unwrap_or_default();
-    let address = rotated_addresses(core.0.me, group, rotation).next()?;
+    let address = rotated_addresses(data_plane.0.node_id, group, rotation).next()?;
     if let Some(link) = pool.links.get(address)
         && let Some(session) = link.add_session(on_event)
     {
         let link = link.clone();
         return Some(RemoteSession::new(link, session));
     }
-    let (link, queued) = Link::new(Some(Sessions::default()));
+    let (link, queued) = Link::new(Some(SessionCallbacks::default()));
     let session = link.add_session(on_event)?;
     pool.links.insert(address.to_owned(), link.clone());
     let task = LinkTask {
-        core: core.clone(),
+        data_plane: data_plane.clone(),
         group: group.number,
         address: address.to_owned(),
         link: link.clone(),
@@ -153,7 +159,9 @@ fn try_open(core: &Core, group: &GroupEntry, on_event: &EventCallback) -> Option
 }
 
 impl Link {
-    fn new(sessions: Option<Sessions>) -> (Arc<Self>, mpsc::UnboundedReceiver<pb::SessionUp>) {
+    fn new(
+        sessions: Option<SessionCallbacks>,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<pb::LinkRequest>) {
         let (requests, queued) = mpsc::unbounded_channel();
         let sessions = Mutex::new(sessions);
         (Arc::new(Self { requests, sessions }), queued)
@@ -162,9 +170,9 @@ impl Link {
     fn add_session(&self, on_event: &EventCallback) -> Option<u64> {
         let mut sessions = self.sessions.lock();
         let sessions = sessions.as_mut()?;
-        sessions.last += 1;
-        sessions.all.insert(sessions.last, on_event.clone());
-        Some(sessions.last)
+        sessions.last_id += 1;
+        sessions.by_id.insert(sessions.last_id, on_event.clone());
+        Some(sessions.last_id)
     }
 
     /// Closes the link if it has no sessions, and returns whether it is closed.
@@ -172,7 +180,7 @@ impl Link {
         let mut sessions = self.sessions.lock();
         let is_idle = sessions
             .as_ref()
-            .is_none_or(|sessions| sessions.all.is_empty());
+            .is_none_or(|sessions| sessions.by_id.is_empty());
         if is_idle {
             *sessions = None;
         }
@@ -180,22 +188,25 @@ impl Link {
     }
 
     /// Delivers events to their sessions. Returns whether the remote node is draining.
-    fn dispatch(&self, downs: pb::LinkDowns) -> bool {
+    fn dispatch(&self, batch: pb::LinkEventBatch) -> bool {
         let mut sessions = self.sessions.lock();
         let Some(sessions) = &mut *sessions else {
             return false;
         };
         let mut is_draining = false;
-        for pb::SessionDown { session, down } in downs.downs {
-            let down = down.and_then(codec::decode_leg_event);
-            let down = down.unwrap_or(LegEvent::Ended(LegEnd::Lost));
-            is_draining |= matches!(down, LegEvent::Ended(LegEnd::Closed(CloseReason::Drained)));
-            let on_event = match down {
-                LegEvent::Ended(_) => sessions.all.remove(&session),
-                _ => sessions.all.get(&session).cloned(),
+        for pb::LinkEvent { session, event } in batch.events {
+            let event = event.and_then(codec::decode_group_event);
+            let event = event.unwrap_or(GroupEvent::Ended(GroupSessionEnd::Lost));
+            is_draining |= matches!(
+                event,
+                GroupEvent::Ended(GroupSessionEnd::Closed(CloseReason::Drained))
+            );
+            let on_event = match event {
+                GroupEvent::Ended(_) => sessions.by_id.remove(&session),
+                _ => sessions.by_id.get(&session).cloned(),
             };
             if let Some(on_event) = on_event {
-                on_event(down);
+                on_event(event);
             }
         }
         is_draining
@@ -204,38 +215,42 @@ impl Link {
 
 /// The task that drives a link's stream.
 struct LinkTask {
-    core: Core,
+    data_plane: DataPlane,
     group: GroupId,
     address: String,
     link: Arc<Link>,
 }
 
 impl LinkTask {
-    async fn run(self, peers: Arc<dyn PeerCalls>, queued: mpsc::UnboundedReceiver<pb::SessionUp>) {
+    async fn run(
+        self,
+        peers: Arc<dyn PeerCalls>,
+        queued: mpsc::UnboundedReceiver<pb::LinkRequest>,
+    ) {
         let (sender, request) = mpsc::unbounded_channel();
-        let opened = timeout(OPEN_TIMEOUT, peers.link(self.address.clone(), request)).await;
+        let opened = timeout(OPEN_TIMEOUT, peers.open_link(self.address.clone(), request)).await;
         let end = match opened {
-            Ok(Ok(down)) => {
-                self.relay(down, queued, sender).await;
-                LegEnd::Lost
+            Ok(Ok(downstream)) => {
+                self.relay(downstream, queued, sender).await;
+                GroupSessionEnd::Lost
             }
-            _ => LegEnd::Unreached,
+            _ => GroupSessionEnd::Unreachable,
         };
         let sessions = self.link.sessions.lock().take();
         self.remove_from_pool(sessions.is_some());
         for on_event in sessions
             .into_iter()
-            .flat_map(|sessions| sessions.all.into_values())
+            .flat_map(|sessions| sessions.by_id.into_values())
         {
-            on_event(LegEvent::Ended(end));
+            on_event(GroupEvent::Ended(end));
         }
     }
 
     async fn relay(
         &self,
-        mut down: BoxStream<'static, Result<pb::LinkDowns, Status>>,
-        mut queued: mpsc::UnboundedReceiver<pb::SessionUp>,
-        sender: mpsc::UnboundedSender<pb::LinkUps>,
+        mut downstream: BoxStream<'static, Result<pb::LinkEventBatch, Status>>,
+        mut queued: mpsc::UnboundedReceiver<pb::LinkRequest>,
+        sender: mpsc::UnboundedSender<pb::LinkRequestBatch>,
     ) {
         let mut idle: Interval = interval(IDLE_CHECK_INTERVAL);
         idle.reset();
@@ -247,9 +262,9 @@ impl LinkTask {
                         return;
                     }
                 }
-                message = down.next() => {
-                    let Some(Ok(downs)) = message else { return };
-                    if self.link.dispatch(downs) {
+                message = downstream.next() => {
+                    let Some(Ok(batch)) = message else { return };
+                    if self.link.dispatch(batch) {
                         self.remove_from_pool(true);
                     }
                 }
@@ -260,7 +275,7 @@ impl LinkTask {
 
     /// Stops new sessions from using this link. If it was lost, they go to another node.
     fn remove_from_pool(&self, is_lost: bool) {
-        let mut pool = self.core.0.groups.links.0.lock();
+        let mut pool = self.data_plane.0.sharding.links.0.lock();
         let link = pool.links.get(&self.address);
         if link.is_some_and(|link| Arc::ptr_eq(link, &self.link)) {
             pool.links.remove(&self.address);
@@ -272,16 +287,16 @@ impl LinkTask {
 }
 
 fn next_batch(
-    first: pb::SessionUp,
-    queued: &mut mpsc::UnboundedReceiver<pb::SessionUp>,
-) -> pb::LinkUps {
+    first: pb::LinkRequest,
+    queued: &mut mpsc::UnboundedReceiver<pb::LinkRequest>,
+) -> pb::LinkRequestBatch {
     let mut bytes = first.encoded_len();
-    let mut ups = vec![first];
+    let mut messages = vec![first];
     while bytes < BATCH_BYTES
         && let Ok(next) = queued.try_recv()
     {
         bytes += next.encoded_len();
-        ups.push(next);
+        messages.push(next);
     }
-    pb::LinkUps { ups }
+    pb::LinkRequestBatch { requests: messages }
 }

@@ -3,31 +3,32 @@
 
 use bytes::{Bytes, BytesMut};
 use trellis_queue::{JobView, ServerView, TubeView};
-use trellis_rpc::pb::{self, link_answer as wire, link_down, link_up};
+use trellis_rpc::pb::{self, group_event, group_request, session_reply as wire};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
-use trellis_wire::beanstalk::{Decoder, Step, client::encode_request};
+use trellis_wire::beanstalk::{DecodeStep, Decoder, client::encode_request};
 
 use crate::{
-    Answer, Call, CloseReason, Counters, Owed, Refer, Routed, ServerStats, TubeStats,
-    groups::{JobAvailability, LegEnd, LegEvent, LegRequest},
+    CloseReason, Counters, PinnedBody, RoutedRequest, ServerStats, SessionReply, SessionRequest,
+    TubeRefChange, TubeStats,
+    groups::{GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
 };
 
 /// The answers that carry no data. Their indices are part of the wire format and must not change.
-const PLAIN_ANSWERS: [fn() -> Answer; 14] = [
-    || Answer::InternalError,
-    || Answer::DeadlineSoon,
-    || Answer::TimedOut,
-    || Answer::Deleted,
-    || Answer::Released,
-    || Answer::Buried,
-    || Answer::Touched,
-    || Answer::KickedJob,
-    || Answer::Paused,
-    || Answer::NotFound,
-    || Answer::OutOfMemory,
-    || Answer::Draining,
-    || Answer::Elsewhere,
-    || Answer::NotIgnored,
+const PLAIN_REPLIES: [fn() -> SessionReply; 14] = [
+    || SessionReply::InternalError,
+    || SessionReply::DeadlineSoon,
+    || SessionReply::TimedOut,
+    || SessionReply::Deleted,
+    || SessionReply::Released,
+    || SessionReply::Buried,
+    || SessionReply::Touched,
+    || SessionReply::KickedJob,
+    || SessionReply::Paused,
+    || SessionReply::NotFound,
+    || SessionReply::OutOfMemory,
+    || SessionReply::Draining,
+    || SessionReply::WrongGroup,
+    || SessionReply::NotIgnored,
 ];
 const INSERTED: u32 = 100;
 const USING: u32 = 101;
@@ -39,9 +40,9 @@ const JOB_STATS: u32 = 106;
 const TUBE_STATS: u32 = 107;
 const SERVER_STATS: u32 = 108;
 
-const STATES: [&str; 4] = ["ready", "delayed", "reserved", "buried"];
+const JOB_STATES: [&str; 4] = ["ready", "delayed", "reserved", "buried"];
 
-const REASONS: [CloseReason; 5] = [
+const CLOSE_REASONS: [CloseReason; 5] = [
     CloseReason::OutcomeUnknown,
     CloseReason::Quit,
     CloseReason::HalfClosed,
@@ -61,115 +62,119 @@ fn decode_tubes(list: &[Bytes]) -> Option<Vec<TubeName>> {
     list.iter().map(|raw| decode_tube(raw)).collect()
 }
 
-pub(super) fn encode_leg_request(up: LegRequest) -> pb::LinkUp {
-    use link_up::Up as Wire;
-    let up = match up {
-        LegRequest::Calls(calls) => Wire::Calls(link_up::Calls {
-            calls: calls.into_iter().map(encode_call).collect(),
+pub(super) fn encode_group_request(request: GroupRequest) -> pb::GroupRequest {
+    use group_request::Kind as Wire;
+    let request = match request {
+        GroupRequest::Requests(requests) => Wire::Requests(group_request::Requests {
+            requests: requests.into_iter().map(encode_session_request).collect(),
         }),
-        LegRequest::Poll {
+        GroupRequest::Poll {
             number,
             tubes,
-            waits,
-        } => Wire::Look(link_up::Look {
+            long_poll,
+        } => Wire::Poll(group_request::Poll {
             number,
             tubes: tubes.iter().map(encode_tube).collect(),
-            waits,
+            long_poll,
         }),
-        LegRequest::CancelPoll => Wire::Forget(true),
-        LegRequest::EndWait => Wire::EndWait(true),
-        LegRequest::HalfClose => Wire::HangUp(true),
+        GroupRequest::CancelPoll => Wire::CancelPoll(true),
+        GroupRequest::EndWait => Wire::EndWait(true),
+        GroupRequest::HalfClose => Wire::HalfClose(true),
     };
-    pb::LinkUp { up: Some(up) }
+    pb::GroupRequest {
+        kind: Some(request),
+    }
 }
 
-fn encode_call(call: Call) -> link_up::Call {
-    let mut request = BytesMut::new();
-    let mut wire = link_up::Call::default();
-    match &call {
-        Call::Request(asked) => encode_request(asked, &mut request),
-        Call::Routed(routed) => {
-            encode_request(&routed.request, &mut request);
+fn encode_session_request(session_request: SessionRequest) -> group_request::SessionRequest {
+    let mut buffer = BytesMut::new();
+    let mut wire = group_request::SessionRequest::default();
+    match &session_request {
+        SessionRequest::Beanstalk(command) => encode_request(command, &mut buffer),
+        SessionRequest::Routed(routed) => {
+            encode_request(&routed.request, &mut buffer);
             wire.used = encode_tube(&routed.used);
             wire.watched = routed.watched.iter().map(encode_tube).collect();
         }
-        Call::Refer(refer) => {
-            wire.refer = Some(link_up::Refer {
-                tube: encode_tube(&refer.tube),
-                watches: refer.watches,
-                begins: refer.begins,
+        SessionRequest::TubeRef(tube_ref) => {
+            wire.tube_ref = Some(group_request::TubeRef {
+                tube: encode_tube(&tube_ref.tube),
+                is_watch: tube_ref.is_watch,
+                is_add: tube_ref.is_add,
             });
         }
         // These are never sent to another group.
-        Call::Ask(_) | Call::Refused { .. } => {}
+        SessionRequest::Command(_) | SessionRequest::Invalid { .. } => {}
     }
-    wire.request = request.freeze();
+    wire.request = buffer.freeze();
     wire
 }
 
-pub(super) fn decode_leg_request(up: pb::LinkUp) -> Option<LegRequest> {
-    use link_up::Up as Wire;
-    Some(match up.up? {
-        Wire::Calls(calls) => {
-            let calls = calls.calls.into_iter().map(decode_call);
-            LegRequest::Calls(calls.collect::<Option<_>>()?)
+pub(super) fn decode_group_request(request: pb::GroupRequest) -> Option<GroupRequest> {
+    use group_request::Kind as Wire;
+    Some(match request.kind? {
+        Wire::Requests(requests) => {
+            let requests = requests.requests.into_iter().map(decode_session_request);
+            GroupRequest::Requests(requests.collect::<Option<_>>()?)
         }
-        Wire::Look(look) => LegRequest::Poll {
-            number: look.number,
-            tubes: decode_tubes(&look.tubes)?,
-            waits: look.waits,
+        Wire::Poll(poll) => GroupRequest::Poll {
+            number: poll.number,
+            tubes: decode_tubes(&poll.tubes)?,
+            long_poll: poll.long_poll,
         },
-        Wire::Forget(_) => LegRequest::CancelPoll,
-        Wire::EndWait(_) => LegRequest::EndWait,
-        Wire::HangUp(_) => LegRequest::HalfClose,
+        Wire::CancelPoll(_) => GroupRequest::CancelPoll,
+        Wire::EndWait(_) => GroupRequest::EndWait,
+        Wire::HalfClose(_) => GroupRequest::HalfClose,
     })
 }
 
-fn decode_call(call: link_up::Call) -> Option<Call> {
-    if let Some(refer) = call.refer {
-        return Some(Call::Refer(Box::new(Refer {
-            tube: decode_tube(&refer.tube)?,
-            watches: refer.watches,
-            begins: refer.begins,
+fn decode_session_request(encoded: group_request::SessionRequest) -> Option<SessionRequest> {
+    if let Some(tube_ref) = encoded.tube_ref {
+        return Some(SessionRequest::TubeRef(Box::new(TubeRefChange {
+            tube: decode_tube(&tube_ref.tube)?,
+            is_watch: tube_ref.is_watch,
+            is_add: tube_ref.is_add,
         })));
     }
     let mut decoder = Decoder::new(u32::MAX);
-    decoder.feed(&call.request);
-    let Step::Request(request) = decoder.step() else {
+    decoder.feed(&encoded.request);
+    let DecodeStep::Request(request) = decoder.step() else {
         return None;
     };
-    if call.used.is_empty() {
-        return Some(Call::Request(request));
+    if encoded.used.is_empty() {
+        return Some(SessionRequest::Beanstalk(request));
     }
-    Some(Call::Routed(Box::new(Routed {
+    Some(SessionRequest::Routed(Box::new(RoutedRequest {
         request,
-        used: decode_tube(&call.used)?,
-        watched: decode_tubes(&call.watched)?,
+        used: decode_tube(&encoded.used)?,
+        watched: decode_tubes(&encoded.watched)?,
     })))
 }
 
 /// Blocks if a body has to be read from disk.
-pub(super) fn encode_leg_event(down: LegEvent) -> pb::LinkDown {
-    use link_down::Down as Wire;
-    let down = match down {
-        LegEvent::Answers(answers, version) => Wire::Answers(link_down::Answers {
-            answers: answers.into_iter().map(encode_answer).collect(),
-            version,
+pub(super) fn encode_group_event(event: GroupEvent) -> pb::GroupEvent {
+    use group_event::Kind as Wire;
+    let event = match event {
+        GroupEvent::Replies(replies, routing_version) => Wire::Replies(group_event::Replies {
+            replies: replies.into_iter().map(encode_reply).collect(),
+            routing_version,
         }),
-        LegEvent::Polled(number, availability) => {
-            let known = availability.unwrap_or_default();
-            Wire::Seen(link_down::Seen {
+        GroupEvent::PollResult(number, availability) => {
+            let values = availability.unwrap_or_default();
+            Wire::PollResult(group_event::PollResult {
                 number,
-                unknown: availability.is_none(),
-                priority: known.ready.map(|(priority, _)| priority.0),
-                age_ms: known.ready.map_or(0, |(_, age)| age),
-                holds: known.holds,
-                soon: known.soon,
-                version: known.version,
+                unconfirmed: availability.is_none(),
+                priority: values.ready.map(|(priority, _)| priority.0),
+                age_ms: values.ready.map_or(0, |(_, age)| age),
+                has_reservations: values.has_reservations,
+                deadline_soon: values.deadline_soon,
+                routing_version: values.version,
             })
         }
-        LegEvent::Ended(end) => {
-            let index = REASONS.iter().position(|why| LegEnd::Closed(*why) == end);
+        GroupEvent::Ended(end) => {
+            let index = CLOSE_REASONS
+                .iter()
+                .position(|reason| GroupSessionEnd::Closed(*reason) == end);
             Wire::Closed(
                 index
                     .and_then(|index| u32::try_from(index).ok())
@@ -177,85 +182,89 @@ pub(super) fn encode_leg_event(down: LegEvent) -> pb::LinkDown {
             )
         }
     };
-    pb::LinkDown { down: Some(down) }
+    pb::GroupEvent { kind: Some(event) }
 }
 
-pub(super) fn decode_leg_event(down: pb::LinkDown) -> Option<LegEvent> {
-    use link_down::Down as Wire;
-    Some(match down.down? {
-        Wire::Answers(answers) => {
-            let read = answers.answers.into_iter().map(decode_answer);
-            LegEvent::Answers(read.collect(), answers.version)
+pub(super) fn decode_group_event(event: pb::GroupEvent) -> Option<GroupEvent> {
+    use group_event::Kind as Wire;
+    Some(match event.kind? {
+        Wire::Replies(replies) => {
+            let decoded = replies.replies.into_iter().map(decode_reply);
+            GroupEvent::Replies(decoded.collect(), replies.routing_version)
         }
-        Wire::Seen(seen) => {
+        Wire::PollResult(result) => {
             let availability = JobAvailability {
-                ready: seen
+                ready: result
                     .priority
-                    .map(|priority| (Priority(priority), seen.age_ms)),
-                holds: seen.holds,
-                soon: seen.soon,
-                version: seen.version,
+                    .map(|priority| (Priority(priority), result.age_ms)),
+                has_reservations: result.has_reservations,
+                deadline_soon: result.deadline_soon,
+                version: result.routing_version,
             };
-            LegEvent::Polled(seen.number, (!seen.unknown).then_some(availability))
+            GroupEvent::PollResult(result.number, (!result.unconfirmed).then_some(availability))
         }
-        Wire::Closed(why) => {
-            let why = usize::try_from(why).ok().and_then(|why| REASONS.get(why));
-            LegEvent::Ended(LegEnd::Closed(*why.unwrap_or(&CloseReason::OutcomeUnknown)))
+        Wire::Closed(reason) => {
+            let reason = usize::try_from(reason)
+                .ok()
+                .and_then(|reason| CLOSE_REASONS.get(reason));
+            GroupEvent::Ended(GroupSessionEnd::Closed(
+                *reason.unwrap_or(&CloseReason::OutcomeUnknown),
+            ))
         }
     })
 }
 
-fn encode_answer(answer: Answer) -> pb::LinkAnswer {
-    let word = |word| pb::LinkAnswer {
-        word,
-        ..pb::LinkAnswer::default()
+fn encode_reply(reply: SessionReply) -> pb::SessionReply {
+    let code = |code| pb::SessionReply {
+        code,
+        ..pb::SessionReply::default()
     };
-    let with_job = |kind, job: JobId, body: &Owed| match body.read() {
-        Ok(body) => pb::LinkAnswer {
+    let with_job = |kind, job: JobId, body: &PinnedBody| match body.read() {
+        Ok(body) => pb::SessionReply {
             number: job.0,
             body,
-            ..word(kind)
+            ..code(kind)
         },
         // Report an internal error, as a frontend does when it cannot read a body.
-        Err(_) => word(0),
+        Err(_) => code(0),
     };
-    match answer {
-        Answer::Inserted(job) => pb::LinkAnswer {
+    match reply {
+        SessionReply::Inserted(job) => pb::SessionReply {
             number: job.0,
-            ..word(INSERTED)
+            ..code(INSERTED)
         },
-        Answer::Using(tube) => pb::LinkAnswer {
+        SessionReply::Using(tube) => pb::SessionReply {
             tubes: vec![encode_tube(&tube)],
-            ..word(USING)
+            ..code(USING)
         },
-        Answer::Reserved { job, body } => with_job(RESERVED, job, &body),
-        Answer::Found { job, body } => with_job(FOUND, job, &body),
-        Answer::Kicked(count) => pb::LinkAnswer {
+        SessionReply::Reserved { job, body } => with_job(RESERVED, job, &body),
+        SessionReply::Found { job, body } => with_job(FOUND, job, &body),
+        SessionReply::Kicked(count) => pb::SessionReply {
             number: count.into(),
-            ..word(KICKED)
+            ..code(KICKED)
         },
-        Answer::Tubes(tubes) => pb::LinkAnswer {
+        SessionReply::Tubes(tubes) => pb::SessionReply {
             tubes: tubes.iter().map(encode_tube).collect(),
-            ..word(TUBES)
+            ..code(TUBES)
         },
-        Answer::JobStats(view) => pb::LinkAnswer {
+        SessionReply::JobStats(view) => pb::SessionReply {
             job_stats: Some(encode_job_stats(&view)),
-            ..word(JOB_STATS)
+            ..code(JOB_STATS)
         },
-        Answer::TubeStats(stats) => pb::LinkAnswer {
+        SessionReply::TubeStats(stats) => pb::SessionReply {
             tube_stats: Some(encode_tube_stats(&stats)),
-            ..word(TUBE_STATS)
+            ..code(TUBE_STATS)
         },
-        Answer::ServerStats(stats) => pb::LinkAnswer {
+        SessionReply::ServerStats(stats) => pb::SessionReply {
             server_stats: Some(encode_server_stats(*stats)),
-            ..word(SERVER_STATS)
+            ..code(SERVER_STATS)
         },
         other => {
             let kind = std::mem::discriminant(&other);
-            let index = PLAIN_ANSWERS
+            let index = PLAIN_REPLIES
                 .iter()
-                .position(|word| std::mem::discriminant(&word()) == kind);
-            word(
+                .position(|code| std::mem::discriminant(&code()) == kind);
+            code(
                 index
                     .and_then(|index| u32::try_from(index).ok())
                     .unwrap_or(0),
@@ -265,38 +274,38 @@ fn encode_answer(answer: Answer) -> pb::LinkAnswer {
 }
 
 /// An unknown answer becomes an internal error, because it still occupies a position in the sequence.
-fn decode_answer(answer: pb::LinkAnswer) -> Answer {
-    let job = JobId(answer.number);
-    let body = Owed::at_hand(answer.body);
-    let read = match answer.word {
-        INSERTED => Some(Answer::Inserted(job)),
-        USING => answer
+fn decode_reply(reply: pb::SessionReply) -> SessionReply {
+    let job = JobId(reply.number);
+    let body = PinnedBody::from_bytes(reply.body);
+    let decoded = match reply.code {
+        INSERTED => Some(SessionReply::Inserted(job)),
+        USING => reply
             .tubes
             .first()
             .and_then(|raw| decode_tube(raw))
-            .map(Answer::Using),
-        RESERVED => Some(Answer::Reserved { job, body }),
-        FOUND => Some(Answer::Found { job, body }),
-        KICKED => u32::try_from(answer.number).ok().map(Answer::Kicked),
-        TUBES => decode_tubes(&answer.tubes).map(Answer::Tubes),
-        JOB_STATS => answer.job_stats.and_then(decode_job_stats),
-        TUBE_STATS => answer.tube_stats.and_then(decode_tube_stats),
-        SERVER_STATS => answer.server_stats.map(decode_server_stats),
-        word => usize::try_from(word)
+            .map(SessionReply::Using),
+        RESERVED => Some(SessionReply::Reserved { job, body }),
+        FOUND => Some(SessionReply::Found { job, body }),
+        KICKED => u32::try_from(reply.number).ok().map(SessionReply::Kicked),
+        TUBES => decode_tubes(&reply.tubes).map(SessionReply::Tubes),
+        JOB_STATS => reply.job_stats.and_then(decode_job_stats),
+        TUBE_STATS => reply.tube_stats.and_then(decode_tube_stats),
+        SERVER_STATS => reply.server_stats.map(decode_server_stats),
+        code => usize::try_from(code)
             .ok()
-            .and_then(|word| PLAIN_ANSWERS.get(word))
-            .map(|word| word()),
+            .and_then(|code| PLAIN_REPLIES.get(code))
+            .map(|code| code()),
     };
-    read.unwrap_or(Answer::InternalError)
+    decoded.unwrap_or(SessionReply::InternalError)
 }
 
 fn encode_job_stats(view: &JobView) -> wire::JobStats {
-    let state = STATES.iter().position(|state| *state == view.state);
+    let index = JOB_STATES.iter().position(|index| *index == view.state);
     wire::JobStats {
         id: view.id.0,
         tube: encode_tube(&view.tube),
-        state: state
-            .and_then(|state| u32::try_from(state).ok())
+        state: index
+            .and_then(|index| u32::try_from(index).ok())
             .unwrap_or(0),
         numbers: vec![
             view.priority.0.into(),
@@ -315,14 +324,14 @@ fn encode_job_stats(view: &JobView) -> wire::JobStats {
     }
 }
 
-fn decode_job_stats(stats: wire::JobStats) -> Option<Answer> {
+fn decode_job_stats(stats: wire::JobStats) -> Option<SessionReply> {
     let numbers: [u64; 12] = stats.numbers.try_into().ok()?;
     let [
         priority,
         age,
         delay,
         ttr,
-        left,
+        time_left,
         reserves,
         timeouts,
         releases,
@@ -331,24 +340,24 @@ fn decode_job_stats(stats: wire::JobStats) -> Option<Answer> {
         bytes,
         crc,
     ] = numbers;
-    let short = |number| u32::try_from(number).unwrap_or(u32::MAX);
-    Some(Answer::JobStats(Box::new(JobView {
+    let to_u32 = |number| u32::try_from(number).unwrap_or(u32::MAX);
+    Some(SessionReply::JobStats(Box::new(JobView {
         id: JobId(stats.id),
         tube: decode_tube(&stats.tube)?,
-        state: STATES.get(usize::try_from(stats.state).ok()?)?,
+        state: JOB_STATES.get(usize::try_from(stats.state).ok()?)?,
         holder: None,
-        priority: Priority(short(priority)),
+        priority: Priority(to_u32(priority)),
         age_seconds: age,
-        delay: Seconds(short(delay)),
-        ttr: Seconds(short(ttr)),
-        time_left_seconds: left,
-        reserves: short(reserves),
-        timeouts: short(timeouts),
-        releases: short(releases),
-        buries: short(buries),
-        kicks: short(kicks),
-        body_bytes: short(bytes),
-        body_crc: short(crc),
+        delay: Seconds(to_u32(delay)),
+        ttr: Seconds(to_u32(ttr)),
+        time_left_seconds: time_left,
+        reserves: to_u32(reserves),
+        timeouts: to_u32(timeouts),
+        releases: to_u32(releases),
+        buries: to_u32(buries),
+        kicks: to_u32(kicks),
+        body_bytes: to_u32(bytes),
+        body_crc: to_u32(crc),
     })))
 }
 
@@ -374,7 +383,7 @@ fn encode_tube_stats(stats: &TubeStats) -> wire::TubeStats {
     }
 }
 
-fn decode_tube_stats(stats: wire::TubeStats) -> Option<Answer> {
+fn decode_tube_stats(stats: wire::TubeStats) -> Option<SessionReply> {
     let numbers: [u64; 13] = stats.numbers.try_into().ok()?;
     let [
         urgent,
@@ -387,11 +396,11 @@ fn decode_tube_stats(stats: wire::TubeStats) -> Option<Answer> {
         deletes,
         pauses,
         pause,
-        left,
+        pause_left,
         using,
         watching,
     ] = numbers;
-    Some(Answer::TubeStats(Box::new(TubeStats {
+    Some(SessionReply::TubeStats(Box::new(TubeStats {
         view: TubeView {
             name: decode_tube(&stats.name)?,
             urgent,
@@ -404,7 +413,7 @@ fn decode_tube_stats(stats: wire::TubeStats) -> Option<Answer> {
             deletes,
             pauses,
             pause: Seconds(u32::try_from(pause).unwrap_or(u32::MAX)),
-            pause_left_seconds: left,
+            pause_left_seconds: pause_left,
         },
         using,
         watching,
@@ -428,13 +437,13 @@ fn encode_server_stats(stats: ServerStats) -> wire::ServerStats {
         ],
         puts_refused: view.puts_refused,
         feature_level: view.feature_level,
-        census: Some(stats.counters.reply((0, 0))),
+        counters: Some(stats.counters.to_census_reply((0, 0))),
         members: stats.members,
-        silent: stats.silent,
+        unresponsive: stats.silent,
     }
 }
 
-fn decode_server_stats(stats: wire::ServerStats) -> Answer {
+fn decode_server_stats(stats: wire::ServerStats) -> SessionReply {
     let mut numbers = stats.numbers.into_iter();
     let mut next = || numbers.next().unwrap_or_default();
     let view = ServerView {
@@ -451,11 +460,11 @@ fn decode_server_stats(stats: wire::ServerStats) -> Answer {
         puts_refused: stats.puts_refused,
         feature_level: stats.feature_level,
     };
-    Answer::ServerStats(Box::new(ServerStats {
+    SessionReply::ServerStats(Box::new(ServerStats {
         view,
-        counters: Counters::from(&stats.census.unwrap_or_default()),
+        counters: Counters::from(&stats.counters.unwrap_or_default()),
         members: stats.members,
-        silent: stats.silent,
+        silent: stats.unresponsive,
         ..ServerStats::default()
     }))
 }
@@ -467,7 +476,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_round_trip() {
+    fn session_requests_round_trip() {
         let put = Request::Put {
             priority: Priority(u32::MAX),
             delay: Seconds(1),
@@ -483,28 +492,30 @@ mod tests {
             Request::StatsTube(name("x")),
             Request::Quit,
         ] {
-            let calls = vec![
-                Call::Routed(Box::new(Routed {
+            let requests = vec![
+                SessionRequest::Routed(Box::new(RoutedRequest {
                     request: request.clone(),
                     used: name("a"),
                     watched: vec![name("b"), name("c")],
                 })),
-                Call::Refer(Box::new(Refer {
+                SessionRequest::TubeRef(Box::new(TubeRefChange {
                     tube: name("d"),
-                    watches: true,
-                    begins: true,
+                    is_watch: true,
+                    is_add: true,
                 })),
-                Call::Request(request),
+                SessionRequest::Beanstalk(request),
             ];
-            match decode_leg_request(encode_leg_request(LegRequest::Calls(calls.clone()))) {
-                Some(LegRequest::Calls(read)) => assert_eq!(read, calls),
+            match decode_group_request(encode_group_request(GroupRequest::Requests(
+                requests.clone(),
+            ))) {
+                Some(GroupRequest::Requests(decoded)) => assert_eq!(decoded, requests),
                 other => panic!("{other:?}"),
             }
         }
     }
 
     #[test]
-    fn answers_round_trip() {
+    fn replies_round_trip() {
         let view = JobView {
             id: JobId(1),
             tube: TubeName::default_tube(),
@@ -523,22 +534,20 @@ mod tests {
             body_bytes: 12,
             body_crc: 13,
         };
-        let stats = || Answer::JobStats(Box::new(view.clone()));
-        let others: [fn() -> Answer; 3] = [
-            || Answer::Inserted(JobId(1 << 52)),
-            || Answer::Kicked(3),
-            || Answer::Tubes(vec![TubeName::default_tube()]),
+        let stats = || SessionReply::JobStats(Box::new(view.clone()));
+        let others: [fn() -> SessionReply; 3] = [
+            || SessionReply::Inserted(JobId(1 << 52)),
+            || SessionReply::Kicked(3),
+            || SessionReply::Tubes(vec![TubeName::default_tube()]),
         ];
-        let answers = PLAIN_ANSWERS
-            .into_iter()
-            .chain(others)
-            .map(|answer| answer());
-        let answers: Vec<Answer> = answers.chain([stats()]).collect();
-        let written: Vec<String> = answers.iter().map(|answer| format!("{answer:?}")).collect();
-        match decode_leg_event(encode_leg_event(LegEvent::Answers(answers, 5))) {
-            Some(LegEvent::Answers(read, 5)) => {
-                let read: Vec<String> = read.iter().map(|answer| format!("{answer:?}")).collect();
-                assert_eq!(read, written);
+        let replies = PLAIN_REPLIES.into_iter().chain(others).map(|reply| reply());
+        let replies: Vec<SessionReply> = replies.chain([stats()]).collect();
+        let expected: Vec<String> = replies.iter().map(|reply| format!("{reply:?}")).collect();
+        match decode_group_event(encode_group_event(GroupEvent::Replies(replies, 5))) {
+            Some(GroupEvent::Replies(decoded, 5)) => {
+                let decoded: Vec<String> =
+                    decoded.iter().map(|reply| format!("{reply:?}")).collect();
+                assert_eq!(decoded, expected);
             }
             other => panic!("{other:?}"),
         }

@@ -28,14 +28,16 @@ use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Code, ConnectError, Status, Streaming};
 use trellis_queue::{GroupEntry, RoutingTable};
 pub use trellis_rpc::pb::{
-    GrantedLeases, HttpHeader, PassedAnswer, PassedCaller, PassedRequest, WorkerHears, WorkerSays,
+    ForwardedCaller, ForwardedChunk, ForwardedRequest, GrantedLeases, HttpHeader, WorkerDownstream,
+    WorkerUpstream,
 };
 use trellis_rpc::{
-    Lane, MESSAGE_BYTES_MAX, PeerChannel, other_cluster, pb::link_client::LinkClient,
+    ChannelKind, GRPC_MESSAGE_BYTES_MAX, PeerChannel, pb::link_client::LinkClient,
+    responder_cluster,
 };
 use trellis_types::{GroupId, NodeId};
 
-use crate::{Members, membership::SharedState};
+use crate::{ClusterHandle, membership::ClusterContext};
 
 /// The timeout for the start of a response. It exceeds the longest wait that a request can ask for.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -61,32 +63,35 @@ const TO_WORKER_FRAMES: usize = 1;
 /// Handles the HTTP API traffic that nodes of other groups forward to this node.
 pub trait PeerApi: Send + Sync + 'static {
     /// Handles a request. Dropping the future cancels it.
-    fn answer(&self, request: PassedRequest) -> BoxFuture<'static, PassedAnswer>;
+    fn serve_request(&self, request: ForwardedRequest) -> BoxFuture<'static, ForwardedChunk>;
 
     /// Serves a worker until either direction of its stream closes.
-    fn work(
+    fn serve_forwarded_worker(
         &self,
-        caller: PassedCaller,
-        from_worker: BoxStream<'static, WorkerSays>,
-        to_worker: mpsc::Sender<WorkerHears>,
+        caller: ForwardedCaller,
+        from_worker: BoxStream<'static, WorkerUpstream>,
+        to_worker: mpsc::Sender<WorkerDownstream>,
     ) -> BoxFuture<'static, ()>;
 }
 
 /// The sending and receiving halves of a worker's stream to another group.
-pub type RemoteWorker = (mpsc::Sender<WorkerSays>, BoxStream<'static, WorkerHears>);
+pub type RemoteWorker = (
+    mpsc::Sender<WorkerUpstream>,
+    BoxStream<'static, WorkerDownstream>,
+);
 
 /// The reason why forwarding to another group failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     /// No node of the group is reachable and serving. The request was not executed.
     #[error("no node of that group responds")]
-    Unreached,
+    Unreachable,
     /// The group runs a version that does not accept forwarded requests. The request was not executed.
     #[error("the nodes of that group run an older version")]
-    Older,
+    Unsupported,
     /// The request may or may not have been executed.
     #[error("the outcome is unknown")]
-    Unknown,
+    OutcomeUnknown,
 }
 
 /// A node's state for sending and receiving forwarded requests.
@@ -101,14 +106,14 @@ pub(crate) struct Forwarding {
 
 /// A response from another group. A large body may still be in transit.
 pub struct ForwardedResponse {
-    head: PassedAnswer,
-    rest: Streaming<PassedAnswer>,
+    head: ForwardedChunk,
+    rest: Streaming<ForwardedChunk>,
 }
 
-impl Members {
+impl ClusterHandle {
     /// Returns this node's group and the routing table, or `None` while there is only one group.
     pub fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
-        self.0.core.get()?.routing()
+        self.0.data_plane.get()?.routing()
     }
 
     /// Registers the API that handles requests forwarded by other groups.
@@ -125,28 +130,28 @@ impl Members {
     pub async fn forward(
         &self,
         to: GroupId,
-        request: PassedRequest,
+        request: ForwardedRequest,
     ) -> Result<ForwardedResponse, ForwardError> {
-        let state = &self.0;
-        let routing = self.routing().ok_or(ForwardError::Unreached)?;
-        let group = routing.1.group(to).ok_or(ForwardError::Unreached)?;
-        let rotation = &state.forwarding.rotation;
+        let context = &self.0;
+        let routing = self.routing().ok_or(ForwardError::Unreachable)?;
+        let group = routing.1.group(to).ok_or(ForwardError::Unreachable)?;
+        let rotation = &context.forwarding.rotation;
         let is_read_only = matches!(&*request.method, "GET" | "HEAD");
-        let mut last = ForwardError::Unreached;
-        for address in rotated_addresses(state.id(), group, rotation.load(Ordering::Relaxed)) {
-            match send_request(state, &routing.1, address, request.clone()).await {
-                Ok(passed) if !passed.head.away => return Ok(passed),
+        let mut last_error = ForwardError::Unreachable;
+        for address in rotated_addresses(context.id(), group, rotation.load(Ordering::Relaxed)) {
+            match send_request(context, &routing.1, address, request.clone()).await {
+                Ok(response) if !response.head.not_serving => return Ok(response),
                 Ok(_) => {}
-                Err(status) if is_unsupported(&status) => last = ForwardError::Older,
+                Err(status) if is_unsupported(&status) => last_error = ForwardError::Unsupported,
                 Err(status) if is_read_only || was_not_executed(&status) => {}
                 Err(_) => {
                     rotation.fetch_add(1, Ordering::Relaxed);
-                    return Err(ForwardError::Unknown);
+                    return Err(ForwardError::OutcomeUnknown);
                 }
             }
             rotation.fetch_add(1, Ordering::Relaxed);
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Opens a worker stream to a node of another group. A failed attempt has no effect.
@@ -157,111 +162,113 @@ impl Members {
     pub async fn forward_worker(
         &self,
         group: GroupId,
-        caller: PassedCaller,
+        caller: ForwardedCaller,
     ) -> Result<RemoteWorker, ForwardError> {
-        let state = &self.0;
-        let routing = self.routing().ok_or(ForwardError::Unreached)?;
-        let group = routing.1.group(group).ok_or(ForwardError::Unreached)?;
-        let rotation = &state.forwarding.rotation;
-        let mut last = ForwardError::Unreached;
-        for address in rotated_addresses(state.id(), group, rotation.load(Ordering::Relaxed)) {
+        let context = &self.0;
+        let routing = self.routing().ok_or(ForwardError::Unreachable)?;
+        let group = routing.1.group(group).ok_or(ForwardError::Unreachable)?;
+        let rotation = &context.forwarding.rotation;
+        let mut last_error = ForwardError::Unreachable;
+        for address in rotated_addresses(context.id(), group, rotation.load(Ordering::Relaxed)) {
             let (from_worker, frames) = mpsc::channel(FROM_WORKER_FRAMES);
-            let first = WorkerSays {
+            let first = WorkerUpstream {
                 caller: Some(caller.clone()),
-                ..WorkerSays::default()
+                ..WorkerUpstream::default()
             };
             let frames = stream::iter([first]).chain(ReceiverStream::new(frames));
             let opened = async {
-                let mut client = client(state, &routing.1, address)?;
+                let mut client = forwarding_client(context, &routing.1, address)?;
                 client.work(frames).await
             };
             match timeout(WORKER_OPEN_TIMEOUT, opened).await {
                 Ok(Ok(to_worker)) => {
                     let to_worker = to_worker
                         .into_inner()
-                        .take_while(|text| ready(text.is_ok()));
+                        .take_while(|frame| ready(frame.is_ok()));
                     return Ok((
                         from_worker,
-                        to_worker.filter_map(|text| ready(text.ok())).boxed(),
+                        to_worker.filter_map(|frame| ready(frame.ok())).boxed(),
                     ));
                 }
-                Ok(Err(status)) if is_unsupported(&status) => last = ForwardError::Older,
+                Ok(Err(status)) if is_unsupported(&status) => {
+                    last_error = ForwardError::Unsupported
+                }
                 _ => {}
             }
             rotation.fetch_add(1, Ordering::Relaxed);
         }
-        Err(last)
+        Err(last_error)
     }
 }
 
 /// Returns a group's addresses in the order in which to try them. Each node starts at a different one, which
 /// spreads the load.
 pub(super) fn rotated_addresses(
-    me: NodeId,
+    node_id: NodeId,
     group: &GroupEntry,
     rotation: usize,
 ) -> impl Iterator<Item = &str> {
     let count = group.addresses.len();
-    let own = usize::try_from(me.0 % 1_024).unwrap_or_default();
-    let first = own.wrapping_add(rotation) % count.max(1);
+    let offset = usize::try_from(node_id.0 % 1_024).unwrap_or_default();
+    let first = offset.wrapping_add(rotation) % count.max(1);
     let addresses = group.addresses.iter().map(String::as_str);
     addresses.cycle().skip(first).take(count)
 }
 
 async fn send_request(
-    state: &SharedState,
+    context: &ClusterContext,
     table: &RoutingTable,
     address: &str,
-    request: PassedRequest,
+    request: ForwardedRequest,
 ) -> Result<ForwardedResponse, Status> {
-    let mut client = client(state, table, address)?;
+    let mut client = forwarding_client(context, table, address)?;
     let response = async {
         let mut rest = client.pass(request).await?.into_inner();
         let head = rest.message().await?;
         let head = head.ok_or_else(|| Status::data_loss("the response has no header"))?;
         Ok(ForwardedResponse { head, rest })
     };
-    let answered = timeout(RESPONSE_TIMEOUT, response).await;
-    answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")))
+    let result = timeout(RESPONSE_TIMEOUT, response).await;
+    result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")))
 }
 
-pub(crate) fn client(
-    state: &SharedState,
+pub(crate) fn forwarding_client(
+    context: &ClusterContext,
     table: &RoutingTable,
     address: &str,
 ) -> Result<LinkClient<PeerChannel>, Status> {
-    let client = LinkClient::new(peer_channel(state, table, address)?);
+    let client = LinkClient::new(peer_channel(context, table, address)?);
     Ok(client
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX))
+        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
 }
 
 /// Returns the connection to a node of another group, creating it if necessary.
 fn peer_channel(
-    state: &SharedState,
+    context: &ClusterContext,
     table: &RoutingTable,
     address: &str,
 ) -> Result<PeerChannel, Status> {
-    let mut channels = state.forwarding.channels.lock();
-    if let Some(known) = channels.get(address) {
-        return Ok(known.clone());
+    let mut channels = context.forwarding.channels.lock();
+    if let Some(channel) = channels.get(address) {
+        return Ok(channel.clone());
     }
-    let new = state
+    let created = context
         .peers
-        .channel(NodeId::default(), address, Lane::Clients)?;
+        .channel(NodeId::default(), address, ChannelKind::Clients)?;
     // Drop the connections to nodes that have left the routing table.
-    let is_named = |address: &String| {
+    let is_listed = |address: &String| {
         let mut groups = table.groups.iter();
         groups.any(|group| group.addresses.contains(address))
     };
-    channels.retain(|address, _| is_named(address));
-    channels.insert(address.to_owned(), new.clone());
-    Ok(new)
+    channels.retain(|address, _| is_listed(address));
+    channels.insert(address.to_owned(), created.clone());
+    Ok(created)
 }
 
 /// Whether the peer runs a version that supports groups but not forwarding.
 fn is_unsupported(status: &Status) -> bool {
-    status.code() == Code::Unimplemented || other_cluster(status).is_some()
+    status.code() == Code::Unimplemented || responder_cluster(status).is_some()
 }
 
 /// Whether the request was never sent, or was refused before it had any effect.
@@ -276,18 +283,18 @@ fn was_not_executed(status: &Status) -> bool {
 
 impl ForwardedResponse {
     /// Returns the response metadata. Use [`Self::body`] for the body.
-    pub fn head(&self) -> &PassedAnswer {
+    pub fn head(&self) -> &ForwardedChunk {
         &self.head
     }
 
     /// Reads the whole body. Returns `None` if it does not arrive completely.
     pub async fn body(self) -> Option<Bytes> {
         let Self { head, mut rest } = self;
-        let length = usize::try_from(head.length).ok()?;
+        let length = usize::try_from(head.body_bytes).ok()?;
         if head.body.len() >= length {
             return Some(head.body);
         }
-        if length > MESSAGE_BYTES_MAX {
+        if length > GRPC_MESSAGE_BYTES_MAX {
             return None;
         }
         let mut body = BytesMut::with_capacity(length);
@@ -306,32 +313,38 @@ impl ForwardedResponse {
 /// Handles a request forwarded by a node of another group. Processing is cancelled if that node drops the
 /// call.
 pub(super) async fn serve_request(
-    state: &SharedState,
-    request: PassedRequest,
-) -> Result<BoxStream<'static, Result<PassedAnswer, Status>>, Status> {
-    let answer = api(state)?.answer(request).await;
-    let routing = state.core.get().and_then(|core| core.routing());
-    let version = routing.map_or(0, |(_, table)| table.version);
-    let chunks = chunks(PassedAnswer { version, ..answer });
+    context: &ClusterContext,
+    request: ForwardedRequest,
+) -> Result<BoxStream<'static, Result<ForwardedChunk, Status>>, Status> {
+    let response = api(context)?.serve_request(request).await;
+    let routing = context
+        .data_plane
+        .get()
+        .and_then(|data_plane| data_plane.routing());
+    let routing_version = routing.map_or(0, |(_, table)| table.version);
+    let chunks = chunks(ForwardedChunk {
+        routing_version,
+        ..response
+    });
     Ok(stream::iter(chunks.map(Ok)).boxed())
 }
 
 /// Returns the API for forwarded requests. A node without a quorum refuses immediately, because it cannot
 /// learn what the rest of its group commits.
-fn api(state: &SharedState) -> Result<&Arc<dyn PeerApi>, Status> {
-    let core = state.core.get();
-    let is_open = core.is_some_and(|core| core.origin().is_some());
-    let api = state.forwarding.api.get().filter(|_| is_open);
+fn api(context: &ClusterContext) -> Result<&Arc<dyn PeerApi>, Status> {
+    let data_plane = context.data_plane.get();
+    let is_open = data_plane.is_some_and(|data_plane| data_plane.incarnation().is_some());
+    let api = context.forwarding.api.get().filter(|_| is_open);
     api.ok_or_else(|| Status::unavailable("this node is not serving requests"))
 }
 
 /// Serves a worker that is connected to a node of another group.
 pub(super) async fn serve_worker(
-    state: &SharedState,
-    mut from_worker: Streaming<WorkerSays>,
-) -> Result<BoxStream<'static, Result<WorkerHears, Status>>, Status> {
-    let api = api(state)?;
-    if *state.draining.borrow() {
+    context: &ClusterContext,
+    mut from_worker: Streaming<WorkerUpstream>,
+) -> Result<BoxStream<'static, Result<WorkerDownstream, Status>>, Status> {
+    let api = api(context)?;
+    if *context.draining.borrow() {
         return Err(Status::unavailable("this node is draining"));
     }
     let first = timeout(WORKER_OPEN_TIMEOUT, from_worker.message()).await;
@@ -342,13 +355,13 @@ pub(super) async fn serve_worker(
         .ok_or_else(|| Status::invalid_argument("the worker stream did not identify its caller"))?;
     let from_worker = read_ahead(from_worker);
     let (sender, to_worker) = mpsc::channel(TO_WORKER_FRAMES);
-    tokio::spawn(api.work(caller, from_worker, sender));
+    tokio::spawn(api.serve_forwarded_worker(caller, from_worker, sender));
     Ok(ReceiverStream::new(to_worker).map(Ok).boxed())
 }
 
 /// Reads a worker's frames as they arrive, because unread ones would use up the window of the shared connection. The
 /// stream ends if too many wait.
-fn read_ahead(mut frames: Streaming<WorkerSays>) -> BoxStream<'static, WorkerSays> {
+fn read_ahead(mut frames: Streaming<WorkerUpstream>) -> BoxStream<'static, WorkerUpstream> {
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         let budget = Arc::new(Semaphore::new(FROM_WORKER_BYTES));
@@ -356,7 +369,7 @@ fn read_ahead(mut frames: Streaming<WorkerSays>) -> BoxStream<'static, WorkerSay
             frame = frames.message() => Some(frame),
             () = sender.closed() => None,
         } {
-            let bytes = (frame.text.len() + size_of::<WorkerSays>()).min(FROM_WORKER_BYTES);
+            let bytes = (frame.text.len() + size_of::<WorkerUpstream>()).min(FROM_WORKER_BYTES);
             let Ok(permit) = Arc::clone(&budget).try_acquire_many_owned(bytes as u32) else {
                 return;
             };
@@ -369,17 +382,19 @@ fn read_ahead(mut frames: Streaming<WorkerSays>) -> BoxStream<'static, WorkerSay
         .boxed()
 }
 
-fn chunks(mut answer: PassedAnswer) -> impl Iterator<Item = PassedAnswer> {
-    answer.length = answer.body.len() as u64;
-    let mut rest = answer.body.split_off(answer.body.len().min(CHUNK_BYTES));
-    let more = iter::from_fn(move || {
+fn chunks(mut response: ForwardedChunk) -> impl Iterator<Item = ForwardedChunk> {
+    response.body_bytes = response.body.len() as u64;
+    let mut rest = response
+        .body
+        .split_off(response.body.len().min(CHUNK_BYTES));
+    let continuation = iter::from_fn(move || {
         let body = rest.split_to(rest.len().min(CHUNK_BYTES));
-        (!body.is_empty()).then(|| PassedAnswer {
+        (!body.is_empty()).then(|| ForwardedChunk {
             body,
-            ..PassedAnswer::default()
+            ..ForwardedChunk::default()
         })
     });
-    iter::once(answer).chain(more)
+    iter::once(response).chain(continuation)
 }
 
 #[cfg(test)]
@@ -389,15 +404,18 @@ mod tests {
     #[test]
     fn only_large_responses_are_split_into_chunks() {
         for length in [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES] {
-            let body: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
-            let answer = PassedAnswer {
+            let body: Vec<u8> = (0..length).map(|index| (index % 251) as u8).collect();
+            let response = ForwardedChunk {
                 status: 200,
                 body: body.clone().into(),
-                ..PassedAnswer::default()
+                ..ForwardedChunk::default()
             };
-            let chunks: Vec<_> = chunks(answer).collect();
+            let chunks: Vec<_> = chunks(response).collect();
             assert_eq!(chunks.len(), length.div_ceil(CHUNK_BYTES).max(1));
-            assert_eq!((chunks[0].status, chunks[0].length), (200, length as u64));
+            assert_eq!(
+                (chunks[0].status, chunks[0].body_bytes),
+                (200, length as u64)
+            );
             let whole: Vec<u8> = chunks
                 .iter()
                 .flat_map(|chunk| chunk.body.to_vec())

@@ -12,25 +12,25 @@ use trellis_rpc::{
 use super::forward;
 use crate::{
     groups::{
-        admin::{cluster_words, route_change, with_machine},
+        admin::{route_change, split_cluster_id, with_machine},
         rollout,
     },
-    membership::SharedState,
+    membership::ClusterContext,
 };
 
-pub(crate) struct LinkService(pub(crate) Arc<SharedState>);
+pub(crate) struct LinkService(pub(crate) Arc<ClusterContext>);
 
 impl LinkService {
     /// Accepts callers from known groups only. With `may_be_new`, a cluster without a routing table accepts
     /// any caller, so that it can be added as a group if it has no jobs.
     fn check_caller(&self, metadata: &MetadataMap, may_be_new: bool) -> Result<(), Status> {
         let theirs = sender_cluster(metadata);
-        let known = theirs.is_some_and(|theirs| {
+        let is_known = theirs.is_some_and(|theirs| {
             self.0.cluster() == Some(theirs)
                 || with_machine(&self.0, |machine| {
                     machine.routing().is_some_and(|table| {
                         let mut groups = table.groups.iter();
-                        groups.any(|group| group.cluster == cluster_words(theirs))
+                        groups.any(|group| group.cluster_id == split_cluster_id(theirs))
                     })
                 })
                 .unwrap_or(false)
@@ -39,7 +39,7 @@ impl LinkService {
             may_be_new
                 && with_machine(&self.0, |machine| machine.routing().is_none()).unwrap_or(false)
         };
-        match known || is_new() {
+        match is_known || is_new() {
             true => Ok(()),
             false => Err(Status::failed_precondition(
                 "this node is not sharded with the calling cluster",
@@ -50,18 +50,21 @@ impl LinkService {
 
 #[tonic::async_trait]
 impl Link for LinkService {
-    type SessionsStream = BoxStream<'static, Result<pb::LinkDowns, Status>>;
-    type PassStream = BoxStream<'static, Result<pb::PassedAnswer, Status>>;
-    type WorkStream = BoxStream<'static, Result<pb::WorkerHears, Status>>;
+    type SessionsStream = BoxStream<'static, Result<pb::LinkEventBatch, Status>>;
+    type PassStream = BoxStream<'static, Result<pb::ForwardedChunk, Status>>;
+    type WorkStream = BoxStream<'static, Result<pb::WorkerDownstream, Status>>;
 
     async fn sessions(
         &self,
-        request: Request<Streaming<pb::LinkUps>>,
+        request: Request<Streaming<pb::LinkRequestBatch>>,
     ) -> Result<Response<Self::SessionsStream>, Status> {
         self.check_caller(request.metadata(), false)?;
-        let core = self.0.core.get();
-        let core = core.ok_or_else(|| Status::unavailable("this node is still starting"))?;
-        core.serve_sessions(request.into_inner()).map(Response::new)
+        let data_plane = self.0.data_plane.get();
+        let data_plane =
+            data_plane.ok_or_else(|| Status::unavailable("this node is still starting"))?;
+        data_plane
+            .serve_sessions(request.into_inner())
+            .map(Response::new)
     }
 
     async fn probe(
@@ -69,7 +72,11 @@ impl Link for LinkService {
         request: Request<pb::ProbeRequest>,
     ) -> Result<Response<pb::ProbeReply>, Status> {
         self.check_caller(request.metadata(), false)?;
-        let reply = self.0.core.get().map(|core| core.probe_reply());
+        let reply = self
+            .0
+            .data_plane
+            .get()
+            .map(|data_plane| data_plane.probe_reply());
         Ok(Response::new(reply.unwrap_or_default()))
     }
 
@@ -78,14 +85,14 @@ impl Link for LinkService {
         request: Request<pb::AdoptRequest>,
     ) -> Result<Response<pb::AdoptReply>, Status> {
         self.check_caller(request.metadata(), true)?;
-        rollout::adopted(&self.0, request.into_inner())
+        rollout::serve_adopt(&self.0, request.into_inner())
             .await
             .map(Response::new)
     }
 
     async fn order(
         &self,
-        request: Request<pb::OrderRequest>,
+        request: Request<pb::GroupChangeRequest>,
     ) -> Result<Response<pb::ChangeReply>, Status> {
         self.check_caller(request.metadata(), false)?;
         route_change(&self.0, request.into_inner())
@@ -95,7 +102,7 @@ impl Link for LinkService {
 
     async fn pass(
         &self,
-        request: Request<pb::PassedRequest>,
+        request: Request<pb::ForwardedRequest>,
     ) -> Result<Response<Self::PassStream>, Status> {
         self.check_caller(request.metadata(), false)?;
         forward::serve_request(&self.0, request.into_inner())
@@ -105,7 +112,7 @@ impl Link for LinkService {
 
     async fn work(
         &self,
-        request: Request<Streaming<pb::WorkerSays>>,
+        request: Request<Streaming<pb::WorkerUpstream>>,
     ) -> Result<Response<Self::WorkStream>, Status> {
         self.check_caller(request.metadata(), false)?;
         forward::serve_worker(&self.0, request.into_inner())

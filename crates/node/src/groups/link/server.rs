@@ -18,12 +18,12 @@ use trellis_rpc::pb;
 use super::{
     client::BATCH_BYTES,
     codec,
-    session::{EventCallback, LegSession},
+    session::{EventCallback, GroupSession},
 };
 use crate::{
-    Answer, CloseReason, Core,
-    groups::{LegEnd, LegEvent, LegRequest},
-    origin::{Origin, Phase},
+    CloseReason, DataPlane, SessionReply,
+    groups::{GroupEvent, GroupRequest, GroupSessionEnd},
+    session::{Phase, SessionTable},
 };
 
 /// How long reservations outlive a broken stream. The other node closes its clients' connections within four
@@ -31,45 +31,51 @@ use crate::{
 const GRACE_MS: u64 = 3_000;
 
 /// An event and the id of its session.
-type SessionEvent = (u64, LegEvent);
+type SessionEvent = (u64, GroupEvent);
 
-struct Sessions {
-    core: Core,
+struct ServedSessions {
+    data_plane: DataPlane,
     events: mpsc::UnboundedSender<SessionEvent>,
     /// `None` marks a session that has ended. The other node has been notified or soon will be.
-    all: HashMap<u64, Option<LegSession>>,
+    by_id: HashMap<u64, Option<GroupSession>>,
 }
 
 /// Serves a node's sessions until either side ends the stream.
 pub(crate) fn serve(
-    core: &Core,
-    mut ups: Streaming<pb::LinkUps>,
-) -> Result<BoxStream<'static, Result<pb::LinkDowns, Status>>, Status> {
-    if !matches!(core.0.with_origin(|origin| origin.phase()), Phase::Open(_)) {
+    data_plane: &DataPlane,
+    mut upstream: Streaming<pb::LinkRequestBatch>,
+) -> Result<BoxStream<'static, Result<pb::LinkEventBatch, Status>>, Status> {
+    if !matches!(
+        data_plane.0.with_sessions(|table| table.phase()),
+        Phase::Open(_)
+    ) {
         return Err(Status::unavailable("this node is not serving clients"));
     }
     let (events, queued) = mpsc::unbounded_channel();
-    let mut sessions = Sessions {
-        core: core.clone(),
+    let mut sessions = ServedSessions {
+        data_plane: data_plane.clone(),
         events,
-        all: HashMap::new(),
+        by_id: HashMap::new(),
     };
     tokio::spawn(async move {
         loop {
-            match ups.message().await {
-                Ok(Some(message)) => message.ups.into_iter().for_each(|up| sessions.handle(up)),
+            match upstream.message().await {
+                Ok(Some(batch)) => batch
+                    .requests
+                    .into_iter()
+                    .for_each(|request| sessions.handle(request)),
                 Ok(None) => return,
                 Err(_) => {
-                    sessions.core.report_incident();
+                    sessions.data_plane.report_incident();
                     // Orphaned reservations last long enough, and their workers can take them over at once.
-                    let origin = |origin: &mut Origin| {
-                        origin.orphans_reservations() && origin.keep_ms >= GRACE_MS
+                    let table = |table: &mut SessionTable| {
+                        table.orphans_reservations() && table.orphan_ms >= GRACE_MS
                     };
-                    if sessions.core.0.with_origin(origin) {
+                    if sessions.data_plane.0.with_sessions(table) {
                         return;
                     }
-                    for leg in sessions.all.values_mut().flatten() {
-                        leg.handle(LegRequest::HalfClose);
+                    for group_session in sessions.by_id.values_mut().flatten() {
+                        group_session.handle(GroupRequest::HalfClose);
                     }
                     tokio::time::sleep(Duration::from_millis(GRACE_MS)).await;
                     return;
@@ -77,42 +83,45 @@ pub(crate) fn serve(
             }
         }
     });
-    let downs = unfold(queued, |mut queued| async {
-        let downs = next_batch(&mut queued).await?;
-        Some((Ok(downs), queued))
+    let downstream = unfold(queued, |mut queued| async {
+        let downstream = next_batch(&mut queued).await?;
+        Some((Ok(downstream), queued))
     });
-    Ok(downs.boxed())
+    Ok(downstream.boxed())
 }
 
-impl Sessions {
-    fn handle(&mut self, message: pb::SessionUp) {
-        let Some(up) = message.up else {
-            if let Some(Some(leg)) = self.all.remove(&message.session)
+impl ServedSessions {
+    fn handle(&mut self, message: pb::LinkRequest) {
+        let Some(request) = message.request else {
+            if let Some(Some(group_session)) = self.by_id.remove(&message.session)
                 && message.disconnected
             {
-                leg.disconnect();
+                group_session.disconnect();
             }
             return;
         };
         let on_event = event_callback(&self.events, message.session);
-        let leg = match self.all.entry(message.session) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => {
+        let group_session = match self.by_id.entry(message.session) {
+            Entry::Occupied(occupied) => occupied.into_mut(),
+            Entry::Vacant(vacant) => {
                 let address = message.address.parse().ok();
-                let leg = LegSession::open(&self.core, None, address, on_event.clone());
-                if leg.is_err() {
+                let group_session =
+                    GroupSession::open(&self.data_plane, None, address, on_event.clone());
+                if group_session.is_err() {
                     // Nothing was executed, so the client can retry on another node.
-                    on_event(LegEvent::Ended(LegEnd::Closed(CloseReason::Drained)));
+                    on_event(GroupEvent::Ended(GroupSessionEnd::Closed(
+                        CloseReason::Drained,
+                    )));
                 }
-                new.insert(leg.ok())
+                vacant.insert(group_session.ok())
             }
         };
-        match (codec::decode_leg_request(up), leg) {
-            (Some(up), Some(leg)) => leg.handle(up),
+        match (codec::decode_group_request(request), group_session) {
+            (Some(request), Some(group_session)) => group_session.handle(request),
             // The request comes from a newer version and cannot be decoded.
-            (None, leg) => {
-                if leg.take().is_some() {
-                    on_event(LegEvent::Ended(LegEnd::Lost));
+            (None, group_session) => {
+                if group_session.take().is_some() {
+                    on_event(GroupEvent::Ended(GroupSessionEnd::Lost));
                 }
             }
             (Some(_), None) => {}
@@ -124,22 +133,22 @@ impl Sessions {
 /// also reports that the peer is gone.
 fn event_callback(events: &mpsc::UnboundedSender<SessionEvent>, session: u64) -> EventCallback {
     let events = events.clone();
-    Arc::new(move |down| match down {
-        LegEvent::Answers(answers, version) => {
-            let (mut part, mut bytes) = (Vec::new(), 0);
-            for answer in answers {
-                bytes += body_bytes(&answer);
-                part.push(answer);
+    Arc::new(move |event| match event {
+        GroupEvent::Replies(replies, version) => {
+            let (mut chunk, mut bytes) = (Vec::new(), 0);
+            for reply in replies {
+                bytes += body_bytes(&reply);
+                chunk.push(reply);
                 if bytes >= BATCH_BYTES {
                     let _ = events.send((
                         session,
-                        LegEvent::Answers(std::mem::take(&mut part), version),
+                        GroupEvent::Replies(std::mem::take(&mut chunk), version),
                     ));
                     bytes = 0;
                 }
             }
-            if !part.is_empty() {
-                let _ = events.send((session, LegEvent::Answers(part, version)));
+            if !chunk.is_empty() {
+                let _ = events.send((session, GroupEvent::Replies(chunk, version)));
             }
         }
         other => drop(events.send((session, other))),
@@ -147,53 +156,59 @@ fn event_callback(events: &mpsc::UnboundedSender<SessionEvent>, session: u64) ->
 }
 
 /// Waits for an event and batches it with the others that are already queued.
-async fn next_batch(queued: &mut mpsc::UnboundedReceiver<SessionEvent>) -> Option<pb::LinkDowns> {
+async fn next_batch(
+    queued: &mut mpsc::UnboundedReceiver<SessionEvent>,
+) -> Option<pb::LinkEventBatch> {
     let first = queued.recv().await?;
     let mut bytes = event_bytes(&first);
-    let mut all = vec![first];
+    let mut events = vec![first];
     while bytes < BATCH_BYTES
         && let Ok(next) = queued.try_recv()
     {
         bytes += event_bytes(&next);
-        all.push(next);
+        events.push(next);
     }
-    if !all.iter().any(has_body_on_disk) {
-        return Some(encode(all));
+    if !events.iter().any(has_body_on_disk) {
+        return Some(encode(events));
     }
     // An error means that the process is shutting down.
-    blocking(move || Ok(encode(all))).await.ok()
+    blocking(move || Ok(encode(events))).await.ok()
 }
 
-fn encode(all: Vec<SessionEvent>) -> pb::LinkDowns {
-    let downs = all.into_iter().map(|(session, down)| pb::SessionDown {
+fn encode(events: Vec<SessionEvent>) -> pb::LinkEventBatch {
+    let messages = events.into_iter().map(|(session, event)| pb::LinkEvent {
         session,
-        down: Some(codec::encode_leg_event(down)),
+        event: Some(codec::encode_group_event(event)),
     });
-    pb::LinkDowns {
-        downs: downs.collect(),
+    pb::LinkEventBatch {
+        events: messages.collect(),
     }
 }
 
-fn event_bytes((_, down): &SessionEvent) -> usize {
-    match down {
-        LegEvent::Answers(answers, _) => answers.iter().map(body_bytes).sum(),
+fn event_bytes((_, event): &SessionEvent) -> usize {
+    match event {
+        GroupEvent::Replies(replies, _) => replies.iter().map(body_bytes).sum(),
         _ => 16,
     }
 }
 
-fn body_bytes(answer: &Answer) -> usize {
-    match answer {
-        Answer::Reserved { body, .. } | Answer::Found { body, .. } => 16 + body.bytes() as usize,
+fn body_bytes(reply: &SessionReply) -> usize {
+    match reply {
+        SessionReply::Reserved { body, .. } | SessionReply::Found { body, .. } => {
+            16 + body.bytes() as usize
+        }
         _ => 16,
     }
 }
 
-fn has_body_on_disk((_, down): &SessionEvent) -> bool {
-    let LegEvent::Answers(answers, _) = down else {
+fn has_body_on_disk((_, event): &SessionEvent) -> bool {
+    let GroupEvent::Replies(replies, _) = event else {
         return false;
     };
-    answers.iter().any(|answer| match answer {
-        Answer::Reserved { body, .. } | Answer::Found { body, .. } => body.ready().is_none(),
+    replies.iter().any(|reply| match reply {
+        SessionReply::Reserved { body, .. } | SessionReply::Found { body, .. } => {
+            body.in_memory().is_none()
+        }
         _ => false,
     })
 }

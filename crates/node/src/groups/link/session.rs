@@ -10,53 +10,53 @@ use trellis_queue::Machine;
 use trellis_types::{SessionId, Timestamp, TubeName};
 
 use crate::{
-    Answer, CloseReason, Core, Line, Refused, ReplySink, Session,
-    core::Inner,
-    groups::{JobAvailability, LegEnd, LegEvent, LegRequest},
-    origin::{Kind, Phase},
+    CloseReason, DataPlane, OpenSessionError, ReplyQueue, ReplySink, Session, SessionReply,
+    data_plane::NodeContext,
+    groups::{GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
+    session::{Phase, SessionKind},
 };
 
 /// Receives the events of a leg, in order. It must not block.
-pub(crate) type EventCallback = Arc<dyn Fn(LegEvent) + Send + Sync>;
+pub(crate) type EventCallback = Arc<dyn Fn(GroupEvent) + Send + Sync>;
 
-pub(crate) struct LegSession {
+pub(crate) struct GroupSession {
     session: Session,
-    core: Core,
+    data_plane: DataPlane,
     on_event: EventCallback,
     poll: Option<AbortHandle>,
 }
 
-impl LegSession {
+impl GroupSession {
     /// Opens a session. `client` is the client's connection if it is on this node.
     ///
     /// # Errors
     ///
     /// [`Refused`] if the node is not serving clients or has reached its session limit.
     pub(crate) fn open(
-        core: &Core,
-        client: Option<Arc<Line>>,
+        data_plane: &DataPlane,
+        client: Option<Arc<ReplyQueue>>,
         address: Option<IpAddr>,
         on_event: EventCallback,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, OpenSessionError> {
         let kind = match client {
-            Some(_) => Kind::Home,
-            None => Kind::Remote,
+            Some(_) => SessionKind::Routed,
+            None => SessionKind::Remote,
         };
-        let sink = Arc::new(Sink {
-            core: Arc::downgrade(&core.0),
+        let sink = Arc::new(GroupSessionSink {
+            context: Arc::downgrade(&data_plane.0),
             client,
             address,
             on_event: on_event.clone(),
         });
-        let line = Line::new(sink);
-        let id = core
+        let reply_queue = ReplyQueue::new(sink);
+        let id = data_plane
             .0
-            .with_origin(|origin| origin.enter_as(kind, line.clone()))?;
-        let mut session = Session::new(id, line, core.0.clone());
-        session.blames_client = false;
+            .with_sessions(|sessions| sessions.open_session(kind, reply_queue.clone()))?;
+        let mut session = Session::new(id, reply_queue, data_plane.0.clone());
+        session.drop_is_disconnect = false;
         Ok(Self {
             session,
-            core: core.clone(),
+            data_plane: data_plane.clone(),
             on_event,
             poll: None,
         })
@@ -64,33 +64,37 @@ impl LegSession {
 
     /// Ends the session because the client's connection broke. Its reserved messages count as failed.
     pub(crate) fn disconnect(mut self) {
-        self.session.blames_client = true;
+        self.session.drop_is_disconnect = true;
     }
 
     pub(crate) fn session(&self) -> &Session {
         &self.session
     }
 
-    pub(crate) fn handle(&mut self, up: LegRequest) {
-        match up {
-            LegRequest::Calls(mut calls) => self.session.submit(&mut calls),
-            LegRequest::EndWait => {
+    pub(crate) fn handle(&mut self, request: GroupRequest) {
+        match request {
+            GroupRequest::Requests(mut requests) => self.session.submit(&mut requests),
+            GroupRequest::EndWait => {
                 let (id, now) = (self.session.id(), crate::now());
-                self.core.0.with_origin(|origin| origin.cut_wait(id, now));
+                self.data_plane
+                    .0
+                    .with_sessions(|sessions| sessions.cancel_wait(id, now));
             }
-            LegRequest::HalfClose => self.session.hung_up(),
-            LegRequest::CancelPoll => self.cancel_poll(),
-            LegRequest::Poll {
+            GroupRequest::HalfClose => self.session.on_hang_up(),
+            GroupRequest::CancelPoll => self.cancel_poll(),
+            GroupRequest::Poll {
                 number,
                 tubes,
-                waits,
+                long_poll,
             } => {
                 self.cancel_poll();
-                let Some(session) = self.id() else { return };
-                let (core, on_event) = (self.core.clone(), self.on_event.clone());
+                let Some(session) = self.session_id() else {
+                    return;
+                };
+                let (data_plane, on_event) = (self.data_plane.clone(), self.on_event.clone());
                 let task = tokio::spawn(async move {
-                    let availability = poll(&core, session, tubes, waits).await;
-                    on_event(LegEvent::Polled(number, availability));
+                    let availability = poll(&data_plane, session, tubes, long_poll).await;
+                    on_event(GroupEvent::PollResult(number, availability));
                 });
                 self.poll = Some(task.abort_handle());
             }
@@ -103,11 +107,11 @@ impl LegSession {
         }
     }
 
-    fn id(&self) -> Option<SessionId> {
-        let phase = self.core.0.with_origin(|origin| origin.phase());
+    fn session_id(&self) -> Option<SessionId> {
+        let phase = self.data_plane.0.with_sessions(|local| local.phase());
         match phase {
-            Phase::Open(origin) => Some(SessionId {
-                origin,
+            Phase::Open(local) => Some(SessionId {
+                incarnation: local,
                 connection: self.session.id(),
             }),
             _ => None,
@@ -115,7 +119,7 @@ impl LegSession {
     }
 }
 
-impl Drop for LegSession {
+impl Drop for GroupSession {
     fn drop(&mut self) {
         self.cancel_poll();
     }
@@ -123,61 +127,68 @@ impl Drop for LegSession {
 
 /// Returns the jobs available to a session, or `None` if no quorum confirms the read.
 async fn poll(
-    core: &Core,
+    data_plane: &DataPlane,
     session: SessionId,
     tubes: Vec<TubeName>,
-    waits: bool,
+    long_poll: bool,
 ) -> Option<JobAvailability> {
-    if waits {
+    if long_poll {
         // A local read is enough for a hint, because the reserve that follows goes through the log.
-        core.0.groups.notifier.wait(session, tubes.clone()).await;
-        let now = core.cluster_time().unwrap_or_default();
-        return core.look(|machine| availability(machine, session, &tubes, now));
+        data_plane
+            .0
+            .sharding
+            .notifier
+            .wait(session, tubes.clone())
+            .await;
+        let now = data_plane.cluster_time().unwrap_or_default();
+        return data_plane.with_machine(|machine| availability(machine, session, &tubes, now));
     }
     if tubes.is_empty() {
         // This only checks that the session is still valid. A local read is enough, because this node has
         // applied every reservation that it has reported.
-        let now = core.cluster_time().unwrap_or_default();
-        return core.look(|machine| availability(machine, session, &tubes, now));
+        let now = data_plane.cluster_time().unwrap_or_default();
+        return data_plane.with_machine(|machine| availability(machine, session, &tubes, now));
     }
-    let at = core.catch_up().await.ok()?;
-    core.0.until_departed().await;
-    core.look(|machine| availability(machine, session, &tubes, at))
+    let timestamp = data_plane.catch_up().await.ok()?;
+    data_plane.0.wait_for_closing_sessions().await;
+    data_plane.with_machine(|machine| availability(machine, session, &tubes, timestamp))
 }
 
 fn availability(
     machine: &Machine,
     session: SessionId,
     tubes: &[TubeName],
-    at: Timestamp,
+    timestamp: Timestamp,
 ) -> JobAvailability {
-    let now = at.max(machine.now());
+    let now = timestamp.max(machine.now());
     JobAvailability {
         ready: machine
             .best_ready(tubes)
             .map(|(priority, created)| (priority, now.0.saturating_sub(created.0))),
-        holds: machine.holds_any(session),
-        soon: machine.warned_at(session).is_some_and(|at| at <= now),
+        has_reservations: machine.has_reservations(session),
+        deadline_soon: machine
+            .deadline_soon_at(session)
+            .is_some_and(|timestamp| timestamp <= now),
         version: machine.routing_version(),
     }
 }
 
-struct Sink {
-    core: Weak<Inner>,
-    client: Option<Arc<Line>>,
+struct GroupSessionSink {
+    context: Weak<NodeContext>,
+    client: Option<Arc<ReplyQueue>>,
     address: Option<IpAddr>,
     on_event: EventCallback,
 }
 
-impl ReplySink for Sink {
-    fn deliver(&self, answers: &mut Vec<Answer>) {
-        let core = self.core.upgrade();
-        let version = core.map_or(0, |core| core.groups.version());
-        (self.on_event)(LegEvent::Answers(std::mem::take(answers), version));
+impl ReplySink for GroupSessionSink {
+    fn deliver(&self, replies: &mut Vec<SessionReply>) {
+        let context = self.context.upgrade();
+        let version = context.map_or(0, |context| context.sharding.version());
+        (self.on_event)(GroupEvent::Replies(std::mem::take(replies), version));
     }
 
-    fn close(&self, why: CloseReason) {
-        (self.on_event)(LegEvent::Ended(LegEnd::Closed(why)));
+    fn close(&self, reason: CloseReason) {
+        (self.on_event)(GroupEvent::Ended(GroupSessionEnd::Closed(reason)));
     }
 
     fn address(&self) -> Option<IpAddr> {

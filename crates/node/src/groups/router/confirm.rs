@@ -11,15 +11,15 @@ use trellis_types::{
     seeded::{Bug, planted},
 };
 
-use super::{Router, State};
+use super::{RouteState, Router};
 use crate::{
-    Answer,
-    groups::{JobAvailability, LegRequest},
+    SessionReply,
+    groups::{GroupRequest, JobAvailability},
 };
 
 /// How long after the request a reservation in another group is certain to last, even if the connection
 /// fails. It must be shorter than the grace period in `link::server`.
-const FRESH_FOR: Duration = Duration::from_secs(2);
+const TRUSTED_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The delay before polling a group again that could not confirm a reservation.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -27,9 +27,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A reserved job that has not been delivered to the client yet.
 pub(super) struct Confirmation {
     group: GroupId,
-    answer: Answer,
+    reply: SessionReply,
     /// The number of the pending poll, or `None` between polls.
-    number: Option<u64>,
+    poll_number: Option<u64>,
     retry_at: Option<Instant>,
 }
 
@@ -41,19 +41,25 @@ impl Confirmation {
 
 impl Router {
     /// Completes a call with this answer. A reservation that may be stale is confirmed first.
-    pub(super) fn complete(&mut self, index: usize, group: GroupId, answer: Answer, now: Instant) {
+    pub(super) fn complete(
+        &mut self,
+        index: usize,
+        group: GroupId,
+        reply: SessionReply,
+        now: Instant,
+    ) {
         let sent_at = self.slots[index].sent_at;
-        let is_fresh =
-            sent_at.is_some_and(|sent_at| now - sent_at < FRESH_FOR) || planted(Bug::StaleJobTold);
-        if group == self.home || is_fresh || !matches!(answer, Answer::Reserved { .. }) {
-            self.track_reservations(index, &answer);
-            self.slots[index].state = State::Answered(answer);
+        let is_fresh = sent_at.is_some_and(|sent_at| now - sent_at < TRUSTED_AGE_MAX)
+            || planted(Bug::StaleJobTold);
+        if group == self.home || is_fresh || !matches!(reply, SessionReply::Reserved { .. }) {
+            self.track_reservations(index, &reply);
+            self.slots[index].state = RouteState::Done(reply);
             return;
         }
-        self.slots[index].state = State::Confirming(Confirmation {
+        self.slots[index].state = RouteState::Confirming(Confirmation {
             group,
-            answer,
-            number: None,
+            reply,
+            poll_number: None,
             retry_at: Some(now),
         });
         self.poll_confirmation(now);
@@ -61,7 +67,7 @@ impl Router {
 
     /// Sends the confirmation poll if it is due.
     pub(super) fn poll_confirmation(&mut self, now: Instant) {
-        let number = self.last_poll + 1;
+        let number = self.last_poll_number + 1;
         let Some(confirming) = self.confirming() else {
             return;
         };
@@ -72,15 +78,15 @@ impl Router {
         {
             return;
         }
-        confirming.number = Some(number);
+        confirming.poll_number = Some(number);
         let group = confirming.group;
-        self.last_poll = number;
+        self.last_poll_number = number;
         self.send_control(
             group,
-            LegRequest::Poll {
+            GroupRequest::Poll {
                 number,
                 tubes: Vec::new(),
-                waits: false,
+                long_poll: false,
             },
         );
     }
@@ -93,22 +99,25 @@ impl Router {
         availability: Option<JobAvailability>,
         now: Instant,
     ) -> bool {
-        let is_mine = |confirming: &&mut Confirmation| {
-            confirming.group == group && confirming.number == Some(number)
+        let is_match = |confirming: &&mut Confirmation| {
+            confirming.group == group && confirming.poll_number == Some(number)
         };
-        let Some(confirming) = self.confirming().filter(is_mine) else {
+        let Some(confirming) = self.confirming().filter(is_match) else {
             return false;
         };
         match availability {
             None => {
-                confirming.number = None;
+                confirming.poll_number = None;
                 confirming.retry_at = Some(now + RETRY_DELAY);
             }
-            Some(JobAvailability { holds: true, .. }) => {
-                let answer = std::mem::replace(&mut confirming.answer, Answer::TimedOut);
+            Some(JobAvailability {
+                has_reservations: true,
+                ..
+            }) => {
+                let reply = std::mem::replace(&mut confirming.reply, SessionReply::TimedOut);
                 if let Some(index) = self.confirming_index() {
-                    self.track_reservations(index, &answer);
-                    self.slots[index].state = State::Answered(answer);
+                    self.track_reservations(index, &reply);
+                    self.slots[index].state = RouteState::Done(reply);
                 }
             }
             Some(_) => self.retry_unconfirmed(group, now),
@@ -123,20 +132,20 @@ impl Router {
             .is_some_and(|confirming| confirming.group == group)
             && let Some(index) = self.confirming_index()
         {
-            self.slots[index].state = State::Queued(Some(retry_at));
+            self.slots[index].state = RouteState::Queued(Some(retry_at));
         }
     }
 
     fn confirming_index(&self) -> Option<usize> {
         let mut slots = self.slots.iter();
-        slots.position(|slot| matches!(slot.state, State::Confirming(_)))
+        slots.position(|slot| matches!(slot.state, RouteState::Confirming(_)))
     }
 
     fn confirming(&mut self) -> Option<&mut Confirmation> {
         self.slots
             .iter_mut()
             .find_map(|slot| match &mut slot.state {
-                State::Confirming(confirming) => Some(confirming),
+                RouteState::Confirming(confirming) => Some(confirming),
                 _ => None,
             })
     }

@@ -9,13 +9,13 @@ use trellis_types::GroupId;
 use trellis_wire::beanstalk::Request;
 
 use super::{
-    Action, Expect, REFERENCE_TIMEOUT, Router, State,
+    ExpectedReply, REFERENCE_TIMEOUT, RouteState, Router, RouterAction,
     plan::{is_retryable, reports_empty_tube},
 };
 use crate::{
-    Answer, Call, CloseReason,
-    call::Noted,
-    groups::{LegEnd, LegEvent},
+    CloseReason, SessionReply, SessionRequest,
+    groups::{GroupEvent, GroupSessionEnd},
+    request::RequestStats,
 };
 
 /// The delay before retrying a command that did not reach the owner of its tube.
@@ -26,91 +26,95 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
 impl Router {
     /// Handles an event from the leg to `group`.
-    pub(crate) fn on_leg_event(&mut self, group: GroupId, event: LegEvent, now: Instant) {
+    pub(crate) fn on_group_event(&mut self, group: GroupId, event: GroupEvent, now: Instant) {
         match event {
-            LegEvent::Answers(answers, version) => {
-                for answer in answers {
-                    let leg = self.legs.get_mut(&group);
-                    let expect = leg.and_then(VecDeque::pop_front);
-                    self.on_answer(
-                        expect.unwrap_or(Expect::Nothing),
+            GroupEvent::Replies(replies, version) => {
+                for reply in replies {
+                    let session = self.sessions.get_mut(&group);
+                    let expected = session.and_then(VecDeque::pop_front);
+                    self.on_reply(
+                        expected.unwrap_or(ExpectedReply::Discard),
                         group,
-                        answer,
+                        reply,
                         version,
                         now,
                     );
                 }
             }
-            LegEvent::Polled(number, availability)
-                if self.reservations_poll.is_some_and(|(it, _)| it == number) =>
+            GroupEvent::PollResult(number, availability)
+                if self
+                    .reservations_poll
+                    .is_some_and(|(poll, _)| poll == number) =>
             {
-                if availability.is_some_and(|it| !it.holds) {
+                if availability.is_some_and(|poll| !poll.has_reservations) {
                     self.clear_reservations(group);
                 }
             }
-            LegEvent::Polled(number, availability) => {
+            GroupEvent::PollResult(number, availability) => {
                 if !self.on_confirmation(group, number, availability, now) {
                     self.on_poll_result(group, number, availability, now);
                 }
             }
-            LegEvent::Ended(end) => self.on_leg_end(group, end, now),
+            GroupEvent::Ended(end) => self.on_session_end(group, end, now),
         }
     }
 
     pub(super) fn slot_index(&self, number: u64) -> Option<usize> {
-        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
+        let index = usize::try_from(number.checked_sub(self.first_number)?).ok()?;
         (index < self.slots.len()).then_some(index)
     }
 
-    pub(super) fn on_answer(
+    pub(super) fn on_reply(
         &mut self,
-        expect: Expect,
+        expected: ExpectedReply,
         group: GroupId,
-        answer: Answer,
+        reply: SessionReply,
         version: u64,
         now: Instant,
     ) {
-        match expect {
-            Expect::Nothing => {}
-            Expect::Answer(number) => {
+        match expected {
+            ExpectedReply::Discard => {}
+            ExpectedReply::Reply(number) => {
                 self.in_flight = self.in_flight.saturating_sub(1);
                 let Some(index) = self.slot_index(number) else {
                     return;
                 };
                 let slot = &mut self.slots[index];
-                let retry_at = match &answer {
-                    Answer::Elsewhere => Some(now + RETRY_DELAY),
-                    Answer::TimedOut if std::mem::take(&mut slot.rerouted) && !self.has_hung_up => {
+                let retry_at = match &reply {
+                    SessionReply::WrongGroup => Some(now + RETRY_DELAY),
+                    SessionReply::TimedOut
+                        if std::mem::take(&mut slot.rerouted) && !self.has_hung_up =>
+                    {
                         Some(now)
                     }
                     // The tube may only appear empty because it has moved to another group.
-                    answer
+                    reply
                         if version > self.table.version
-                            && reports_empty_tube(&slot.call, answer) =>
+                            && reports_empty_tube(&slot.request, reply) =>
                     {
                         Some(now + RETRY_DELAY)
                     }
                     _ => None,
                 };
                 if let Some(retry_at) = retry_at {
-                    slot.state = State::Queued(Some(retry_at));
+                    slot.state = RouteState::Queued(Some(retry_at));
                     return;
                 }
-                self.complete(index, group, answer, now);
+                self.complete(index, group, reply, now);
             }
-            Expect::AddReference(number) => {
+            ExpectedReply::AddReference(number) => {
                 self.in_flight = self.in_flight.saturating_sub(1);
                 if let Some(index) = self.slot_index(number) {
-                    self.slots[index].state = self.on_reference_added(index, number, answer);
+                    self.slots[index].state = self.on_reference_added(index, number, reply);
                 }
             }
-            Expect::DropReference(number) => self.on_reference_dropped(number),
-            Expect::Take => self.on_take_result(group, answer, now),
-            Expect::Part(number) => {
+            ExpectedReply::DropReference(number) => self.on_reference_dropped(number),
+            ExpectedReply::Reserve => self.on_reserve_result(group, reply, now),
+            ExpectedReply::Part(number) => {
                 if let Some(index) = self.slot_index(number)
-                    && let State::Gathering(gathering) = &mut self.slots[index].state
+                    && let RouteState::Gathering(gathering) = &mut self.slots[index].state
                 {
-                    gathering.add_part(group, answer);
+                    gathering.add_part(group, reply);
                     self.try_finish_gather(index, now);
                 }
             }
@@ -122,59 +126,62 @@ impl Router {
         &mut self,
         index: usize,
         number: u64,
-        answer: Answer,
-    ) -> State {
-        let answer = match (&self.slots[index].call, answer) {
-            (Call::Request(Request::Use(tube)), Answer::Using(_)) => {
+        reply: SessionReply,
+    ) -> RouteState {
+        let reply = match (&self.slots[index].request, reply) {
+            (SessionRequest::Beanstalk(Request::Use(tube)), SessionReply::Using(_)) => {
                 let tube = tube.clone();
-                let before = std::mem::replace(&mut self.used, tube.clone());
-                return self.drop_reference(before, false, number, Answer::Using(tube));
+                let previous = std::mem::replace(&mut self.used, tube.clone());
+                return self.drop_reference(previous, false, number, SessionReply::Using(tube));
             }
-            (Call::Request(Request::Watch(tube)), Answer::Using(_)) => {
+            (SessionRequest::Beanstalk(Request::Watch(tube)), SessionReply::Using(_)) => {
                 self.watched.push(tube.clone());
-                Answer::Watching(self.watched.len())
+                SessionReply::Watching(self.watched.len())
             }
-            (_, refused) => refused,
+            (_, error) => error,
         };
-        State::Answered(answer)
+        RouteState::Done(reply)
     }
 
     pub(super) fn on_reference_dropped(&mut self, number: u64) {
         if let Some(index) = self.slot_index(number)
-            && let State::DroppingReference(answer) = &mut self.slots[index].state
+            && let RouteState::DroppingReference(reply) = &mut self.slots[index].state
         {
-            let answer = std::mem::replace(answer, Answer::InternalError);
-            self.slots[index].state = State::Answered(answer);
+            let reply = std::mem::replace(reply, SessionReply::InternalError);
+            self.slots[index].state = RouteState::Done(reply);
         }
     }
 
     /// Updates the set of jobs that the client has reserved.
-    pub(super) fn track_reservations(&mut self, index: usize, answer: &Answer) {
-        let Call::Request(request) = &self.slots[index].call else {
+    pub(super) fn track_reservations(&mut self, index: usize, reply: &SessionReply) {
+        let SessionRequest::Beanstalk(command) = &self.slots[index].request else {
             return;
         };
-        match (request, answer) {
-            (request, Answer::Reserved { job, .. }) => {
-                self.held.insert(*job);
-                if matches!(request, Request::ReserveJob(_)) {
-                    self.actions.push(Action::Note(Noted {
-                        reserves: true,
-                        ..Noted::default()
+        match (command, reply) {
+            (command, SessionReply::Reserved { job, .. }) => {
+                self.reserved_jobs.insert(*job);
+                if matches!(command, Request::ReserveJob(_)) {
+                    self.actions.push(RouterAction::RecordStats(RequestStats {
+                        marks_worker: true,
+                        ..RequestStats::default()
                     }));
                 }
             }
             // It may have taken over the reservation.
-            (Request::Touch(job), Answer::Touched) => {
-                self.held.insert(*job);
+            (Request::Touch(job), SessionReply::Touched) => {
+                self.reserved_jobs.insert(*job);
             }
             (
                 Request::Delete(job)
                 | Request::Release { job, .. }
                 | Request::Bury { job, .. }
                 | Request::Touch(job),
-                Answer::Deleted | Answer::Released | Answer::Buried | Answer::NotFound,
+                SessionReply::Deleted
+                | SessionReply::Released
+                | SessionReply::Buried
+                | SessionReply::NotFound,
             ) => {
-                self.held.remove(job);
+                self.reserved_jobs.remove(job);
             }
             _ => {}
         }
@@ -182,94 +189,96 @@ impl Router {
 
     /// Handles a group's report that the client has no reservations there.
     pub(super) fn clear_reservations(&mut self, group: GroupId) {
-        self.held.retain(|job| job.group() != group);
+        self.reserved_jobs.retain(|job| job.group() != group);
     }
 
     /// Handles the end of a leg: retries its calls if that is safe, and otherwise closes the connection.
-    pub(super) fn on_leg_end(&mut self, group: GroupId, end: LegEnd, now: Instant) {
-        let Some(expects) = self.legs.remove(&group) else {
+    pub(super) fn on_session_end(&mut self, group: GroupId, end: GroupSessionEnd, now: Instant) {
+        let Some(outstanding) = self.sessions.remove(&group) else {
             return;
         };
-        if self.quitting.is_some() {
-            if self.legs.is_empty() {
+        if self.quit_deadline.is_some() {
+            if self.sessions.is_empty() {
                 self.close(CloseReason::Quit);
             }
             return;
         }
-        let why = match end {
-            LegEnd::Closed(why) => why,
-            LegEnd::Lost | LegEnd::Unreached => CloseReason::OutcomeUnknown,
+        let reason = match end {
+            GroupSessionEnd::Closed(reason) => reason,
+            GroupSessionEnd::Lost | GroupSessionEnd::Unreachable => CloseReason::OutcomeUnknown,
         };
         if group == self.home {
-            match why {
-                CloseReason::Drained => self.leaving = Some(why),
-                why => self.close(why),
+            match reason {
+                CloseReason::Drained => self.closing = Some(reason),
+                reason => self.close(reason),
             }
             return;
         }
-        let nothing_done = matches!(
+        let nothing_executed = matches!(
             end,
-            LegEnd::Unreached | LegEnd::Closed(CloseReason::Drained)
+            GroupSessionEnd::Unreachable | GroupSessionEnd::Closed(CloseReason::Drained)
         );
-        let holds = self.held.iter().any(|job| job.group() == group);
-        let unknown = |expect: &Expect| match expect {
-            Expect::Answer(number) => {
+        let has_reservations = self.reserved_jobs.iter().any(|job| job.group() == group);
+        let has_unknown_outcome = |expected: &ExpectedReply| match expected {
+            ExpectedReply::Reply(number) => {
                 let slot = self
                     .slot_index(*number)
                     .and_then(|index| self.slots.get(index));
-                slot.is_some_and(|slot| !is_retryable(&slot.call))
+                slot.is_some_and(|slot| !is_retryable(&slot.request))
             }
             _ => false,
         };
-        if holds
-            || end == LegEnd::Closed(CloseReason::OutcomeUnknown)
-            || (!nothing_done && expects.iter().any(unknown))
+        if has_reservations
+            || end == GroupSessionEnd::Closed(CloseReason::OutcomeUnknown)
+            || (!nothing_executed && outstanding.iter().any(has_unknown_outcome))
         {
-            self.close(why);
+            self.close(reason);
             return;
         }
         let retry_at = now + RECONNECT_DELAY;
-        for expect in expects {
-            match expect {
-                Expect::Answer(number) | Expect::AddReference(number) => {
+        for expected in outstanding {
+            match expected {
+                ExpectedReply::Reply(number) | ExpectedReply::AddReference(number) => {
                     self.in_flight = self.in_flight.saturating_sub(1);
                     if let Some(index) = self.slot_index(number) {
-                        self.slots[index].state = State::Queued(Some(retry_at));
+                        self.slots[index].state = RouteState::Queued(Some(retry_at));
                     }
                 }
-                Expect::Part(number) => {
+                ExpectedReply::Part(number) => {
                     if let Some(index) = self.slot_index(number)
-                        && let State::Gathering(gathering) = &mut self.slots[index].state
+                        && let RouteState::Gathering(gathering) = &mut self.slots[index].state
                     {
                         gathering.mark_missing(group);
                         self.try_finish_gather(index, now);
                     }
                 }
-                Expect::Take => self.on_take_result(group, Answer::InternalError, now),
+                ExpectedReply::Reserve => {
+                    self.on_reserve_result(group, SessionReply::InternalError, now)
+                }
                 // The session's tube references ended with it.
-                Expect::DropReference(number) => self.on_reference_dropped(number),
-                Expect::Nothing => {}
+                ExpectedReply::DropReference(number) => self.on_reference_dropped(number),
+                ExpectedReply::Discard => {}
             }
         }
         self.retry_unconfirmed(group, retry_at);
-        self.on_polled_leg_lost(group, now);
+        self.on_polled_session_lost(group, now);
         if self
             .tube_references()
             .iter()
             .any(|(tube, _)| self.table.owner(tube) == group)
         {
-            self.reopen.insert(group, now + REFERENCE_TIMEOUT);
+            self.reopen_at.insert(group, now + REFERENCE_TIMEOUT);
         }
     }
 
     /// Handles expired timers.
     pub(super) fn on_timer(&mut self, now: Instant) {
-        if self.quitting.is_some_and(|until| until <= now) {
+        if self.quit_deadline.is_some_and(|deadline| deadline <= now) {
             self.close(CloseReason::Quit);
         }
         match self.slots.front().map(|slot| &slot.state) {
-            Some(State::Gathering(_)) => self.try_finish_gather(0, now),
-            Some(State::Reserving(_)) => self.advance_reserve(now),
+            Some(RouteState::Gathering(_)) => self.try_finish_gather(0, now),
+            Some(RouteState::Reserving(_)) => self.advance_reserve(now),
             _ => {}
         }
     }
@@ -277,10 +286,10 @@ impl Router {
     /// Completes a combined answer if all parts have arrived or its deadline has passed.
     pub(super) fn try_finish_gather(&mut self, index: usize, now: Instant) {
         let home = self.home;
-        if let State::Gathering(gathering) = &mut self.slots[index].state
-            && let Some(answer) = gathering.answer(home, now)
+        if let RouteState::Gathering(gathering) = &mut self.slots[index].state
+            && let Some(reply) = gathering.combine(home, now)
         {
-            self.slots[index].state = State::Answered(answer);
+            self.slots[index].state = RouteState::Done(reply);
         }
     }
 }

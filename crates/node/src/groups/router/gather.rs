@@ -8,32 +8,32 @@ use std::{
 use trellis_types::GroupId;
 use trellis_wire::beanstalk::Request;
 
-use crate::{Answer, Call, ServerStats};
+use crate::{ServerStats, SessionReply, SessionRequest};
 
 /// `stats` omits a group that takes longer than this, and reports the omission.
 const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The partial answers collected so far.
-pub(super) struct PartialAnswers {
-    parts: BTreeMap<GroupId, Answer>,
+pub(super) struct PartialReplies {
+    parts: BTreeMap<GroupId, SessionReply>,
     pending: BTreeSet<GroupId>,
     missing: BTreeSet<GroupId>,
-    until: Instant,
+    deadline: Instant,
 }
 
-impl PartialAnswers {
+impl PartialReplies {
     pub(super) fn new(
-        call: &Call,
+        request: &SessionRequest,
         groups: Vec<GroupId>,
         now: Instant,
         group_timeout: Duration,
     ) -> Self {
-        let is_stats = matches!(call.request(), Some(Request::Stats));
+        let is_stats = matches!(request.as_beanstalk(), Some(Request::Stats));
         Self {
             parts: BTreeMap::new(),
             pending: groups.into_iter().collect(),
             missing: BTreeSet::new(),
-            until: now
+            deadline: now
                 + match is_stats {
                     true => STATS_TIMEOUT.min(group_timeout),
                     false => group_timeout,
@@ -41,15 +41,15 @@ impl PartialAnswers {
         }
     }
 
-    pub(super) fn until(&self) -> Instant {
-        self.until
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
     }
 
-    pub(super) fn add_part(&mut self, group: GroupId, answer: Answer) {
+    pub(super) fn add_part(&mut self, group: GroupId, reply: SessionReply) {
         self.pending.remove(&group);
-        match answer {
-            Answer::InternalError => self.mark_missing(group),
-            answer => drop(self.parts.insert(group, answer)),
+        match reply {
+            SessionReply::InternalError => self.mark_missing(group),
+            reply => drop(self.parts.insert(group, reply)),
         }
     }
 
@@ -60,55 +60,55 @@ impl PartialAnswers {
     }
 
     /// Returns the combined answer once all groups have responded or the deadline has passed.
-    pub(super) fn answer(&mut self, home: GroupId, now: Instant) -> Option<Answer> {
-        if !self.pending.is_empty() && now < self.until {
+    pub(super) fn combine(&mut self, home: GroupId, now: Instant) -> Option<SessionReply> {
+        if !self.pending.is_empty() && now < self.deadline {
             return None;
         }
         self.missing.append(&mut self.pending);
-        let own = self.parts.remove(&home);
+        let home_reply = self.parts.remove(&home);
         let others = std::mem::take(&mut self.parts).into_values();
-        Some(match own {
-            Some(Answer::ServerStats(mut stats)) => {
+        Some(match home_reply {
+            Some(SessionReply::ServerStats(mut stats)) => {
                 for other in others {
-                    if let Answer::ServerStats(other) = other {
+                    if let SessionReply::ServerStats(other) = other {
                         merge_stats(&mut stats, &other);
                     }
                 }
                 let missing = self.missing.iter().map(ToString::to_string);
                 stats.silent_groups = Some(missing.collect());
-                Answer::ServerStats(stats)
+                SessionReply::ServerStats(stats)
             }
             // A list of tubes cannot indicate that it is incomplete.
-            Some(Answer::Tubes(mut tubes)) if self.missing.is_empty() => {
+            Some(SessionReply::Tubes(mut tubes)) if self.missing.is_empty() => {
                 for other in others {
-                    if let Answer::Tubes(other) = other {
+                    if let SessionReply::Tubes(other) = other {
                         // Every group has the `default` tube.
                         tubes.extend(other.into_iter().filter(|tube| !tube.is_default()));
                     }
                 }
-                Answer::Tubes(tubes)
+                SessionReply::Tubes(tubes)
             }
-            _ => Answer::InternalError,
+            _ => SessionReply::InternalError,
         })
     }
 }
 
 /// Merges the values that can be aggregated. The others describe the responding node.
 fn merge_stats(stats: &mut ServerStats, other: &ServerStats) {
-    let (view, more) = (&mut stats.view, &other.view);
-    view.urgent += more.urgent;
-    view.ready += more.ready;
-    view.reserved += more.reserved;
-    view.delayed += more.delayed;
-    view.buried += more.buried;
-    view.job_bytes += more.job_bytes;
-    view.job_timeouts += more.job_timeouts;
-    view.total_jobs += more.total_jobs;
+    let (view, other_view) = (&mut stats.view, &other.view);
+    view.urgent += other_view.urgent;
+    view.ready += other_view.ready;
+    view.reserved += other_view.reserved;
+    view.delayed += other_view.delayed;
+    view.buried += other_view.buried;
+    view.job_bytes += other_view.job_bytes;
+    view.job_timeouts += other_view.job_timeouts;
+    view.total_jobs += other_view.total_jobs;
     // Every group has the `default` tube, which must count only once.
-    view.tubes += more.tubes.saturating_sub(1);
-    view.waiting += more.waiting;
-    view.puts_refused |= more.puts_refused;
-    view.feature_level = view.feature_level.min(more.feature_level);
+    view.tubes += other_view.tubes.saturating_sub(1);
+    view.waiting += other_view.waiting;
+    view.puts_refused |= other_view.puts_refused;
+    view.feature_level = view.feature_level.min(other_view.feature_level);
     stats.counters.add(&other.counters);
     stats.members += other.members;
     stats.silent.extend(other.silent.iter().cloned());

@@ -2,12 +2,12 @@
 //! combines the answers. It is a state machine without I/O, tasks or a clock.
 
 mod confirm;
+mod drain;
 mod events;
 mod gather;
-mod legs;
+mod group_sessions;
 mod plan;
 mod reserve;
-mod shedding;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,11 +20,11 @@ use trellis_types::{GroupId, JobId, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
 use self::{
-    confirm::Confirmation, gather::PartialAnswers, plan::is_reserve, reserve::MultiGroupReserve,
+    confirm::Confirmation, gather::PartialReplies, plan::is_reserve, reserve::MultiGroupReserve,
 };
 use crate::{
-    Answer, Call, CloseReason, Refer, call::Noted, groups::LegRequest,
-    spare_capacity::SpareCapacity as _,
+    CloseReason, SessionReply, SessionRequest, TubeRefChange, groups::GroupRequest,
+    request::RequestStats, spare_capacity::SpareCapacity as _,
 };
 
 /// How long a client waits for a group to register which of its tubes the client uses or watches.
@@ -32,17 +32,17 @@ const REFERENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An effect for the router's caller to perform. Actions must be performed in order.
 #[derive(Debug)]
-pub(crate) enum Action {
+pub(crate) enum RouterAction {
     /// Open a leg to this group. Messages for the leg may follow before it is established.
     Open(GroupId),
     /// Send a command to a leg.
-    Call(GroupId, Call),
+    Submit(GroupId, SessionRequest),
     /// Send a control message to a leg.
-    Control(GroupId, LegRequest),
+    Control(GroupId, GroupRequest),
     /// Count a command in the statistics.
-    Note(Noted),
+    RecordStats(RequestStats),
     /// Send an answer to the client.
-    Answer(Answer),
+    Reply(SessionReply),
     /// Close the client's connection and all its legs.
     Close(CloseReason),
 }
@@ -58,84 +58,84 @@ pub(crate) struct Router {
     /// The total size of the calls in `slots`.
     bytes: usize,
     /// The sequence number of the first slot.
-    first: u64,
+    first_number: u64,
     /// The answers expected from each leg, in order.
-    legs: BTreeMap<GroupId, VecDeque<Expect>>,
+    sessions: BTreeMap<GroupId, VecDeque<ExpectedReply>>,
     /// The number of commands sent but not yet answered. All of them went to `active_group`.
     in_flight: usize,
     active_group: GroupId,
     /// The jobs that the client has reserved, according to the answers that it has received.
-    held: BTreeSet<JobId>,
+    reserved_jobs: BTreeSet<JobId>,
     /// The groups that did not answer their latest poll, with the time of that poll. A reserve does not wait
     /// for them if another group has a job.
     unresponsive: BTreeMap<GroupId, Instant>,
     /// When to reconnect to each group that owns a tube that the client uses or watches.
-    reopen: BTreeMap<GroupId, Instant>,
+    reopen_at: BTreeMap<GroupId, Instant>,
     /// The node rejects puts.
     pub(crate) draining: bool,
     /// The client has closed its sending side.
     has_hung_up: bool,
     /// All input from the client has been read.
     input_ended: bool,
-    quitting: Option<Instant>,
+    quit_deadline: Option<Instant>,
     /// The node is shutting down. Commands in flight are answered, but no new ones start.
-    leaving: Option<CloseReason>,
+    closing: Option<CloseReason>,
     /// While the node drains: the time of the latest command or answer. No reserve is executed if this is set.
     quiet_since: Option<Instant>,
     /// While the node drains: the number and time of the latest poll for the client's reservations.
     reservations_poll: Option<(u64, Instant)>,
     closed: bool,
-    last_poll: u64,
-    actions: Vec<Action>,
+    last_poll_number: u64,
+    actions: Vec<RouterAction>,
 }
 
 /// A call whose answer has not been sent to the client yet.
 struct Slot {
-    call: Call,
-    state: State,
+    request: SessionRequest,
+    state: RouteState,
     /// When processing of the call first started.
-    since: Option<Instant>,
+    started_at: Option<Instant>,
     /// When the call was last sent to a group.
     sent_at: Option<Instant>,
     /// The reserve was interrupted by a change of the routing table, and continues in another group.
     rerouted: bool,
 }
 
-enum State {
+enum RouteState {
     /// The call waits for its turn, and at least until the given time.
     Queued(Option<Instant>),
     Sent(GroupId),
-    Gathering(PartialAnswers),
+    Gathering(PartialReplies),
     Reserving(MultiGroupReserve),
     /// A reserved job is withheld until its group confirms that the reservation is still valid.
     Confirming(Confirmation),
     /// The answer is withheld until the tube's group has dropped the client's reference to the tube.
-    DroppingReference(Answer),
-    Answered(Answer),
+    DroppingReference(SessionReply),
+    Done(SessionReply),
 }
 
 /// What an expected answer from a leg is for. The numbers identify slots.
 #[derive(Clone, Copy, Debug)]
-enum Expect {
+enum ExpectedReply {
     /// It answers the slot's call.
-    Answer(u64),
+    Reply(u64),
     /// It acknowledges the tube reference of a `use` or `watch`.
     AddReference(u64),
     /// It acknowledges that a tube reference was dropped.
     DropReference(u64),
     /// It is the result of a multi-group reserve's attempt to take a job.
-    Take,
+    Reserve,
     /// It is one group's part of a combined answer.
     Part(u64),
     /// It is discarded.
-    Nothing,
+    Discard,
 }
 
 /// How a call is executed.
 enum Plan {
-    Answer(Answer),
-    One(GroupId, Call),
-    AddReference(Refer),
+    Reply(SessionReply),
+    Send(GroupId, SessionRequest),
+    AddReference(TubeRefChange),
     Ignore(TubeName),
     Gather,
     MultiGroupReserve,
@@ -147,11 +147,11 @@ impl Slot {
     /// it.
     fn reference_deadline(&self) -> Option<Instant> {
         let changes_reference = matches!(
-            &self.call,
-            Call::Request(Request::Use(_) | Request::Watch(_) | Request::Ignore(_))
+            &self.request,
+            SessionRequest::Beanstalk(Request::Use(_) | Request::Watch(_) | Request::Ignore(_))
         );
-        let since = self.since.filter(|_| changes_reference);
-        since.map(|since| since + REFERENCE_TIMEOUT)
+        let started_at = self.started_at.filter(|_| changes_reference);
+        started_at.map(|started_at| started_at + REFERENCE_TIMEOUT)
     }
 }
 
@@ -167,22 +167,22 @@ impl Router {
             watched: vec![default],
             slots: VecDeque::new(),
             bytes: 0,
-            first: 0,
-            legs: BTreeMap::new(),
+            first_number: 0,
+            sessions: BTreeMap::new(),
             in_flight: 0,
             active_group: home,
-            held: BTreeSet::new(),
+            reserved_jobs: BTreeSet::new(),
             unresponsive: BTreeMap::new(),
-            reopen: BTreeMap::new(),
+            reopen_at: BTreeMap::new(),
             draining: false,
             has_hung_up: false,
             input_ended: false,
-            quitting: None,
-            leaving: None,
+            quit_deadline: None,
+            closing: None,
             quiet_since: None,
             reservations_poll: None,
             closed: false,
-            last_poll: 0,
+            last_poll_number: 0,
             actions: Vec::new(),
         };
         router.open(home);
@@ -190,22 +190,22 @@ impl Router {
         router
     }
 
-    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
+    pub(crate) fn take_actions(&mut self) -> Vec<RouterAction> {
         std::mem::take(&mut self.actions)
     }
 
     /// Whether the client is waiting for a job in several groups.
-    pub(crate) fn is_spanning(&self) -> bool {
+    pub(crate) fn is_multi_group_waiter(&self) -> bool {
         let first = self.slots.front();
         first.is_some_and(
-            |slot| matches!(&slot.state, State::Reserving(reserve) if reserve.is_waiting()),
+            |slot| matches!(&slot.state, RouteState::Reserving(reserve) if reserve.is_waiting()),
         )
     }
 
     /// Whether the client has been given a job of another group and still holds it.
-    pub(crate) fn holds_elsewhere(&self) -> bool {
+    pub(crate) fn has_remote_jobs(&self) -> bool {
         // Job ids sort by group, so checking both ends is enough.
-        let ends = [self.held.first(), self.held.last()];
+        let ends = [self.reserved_jobs.first(), self.reserved_jobs.last()];
         ends.into_iter()
             .flatten()
             .any(|job| job.group() != self.home)
@@ -216,62 +216,69 @@ impl Router {
             || self.bytes >= limits::CONNECTION_ROUTED_BYTES
     }
 
-    pub(crate) fn enqueue(&mut self, calls: Vec<Call>, now: Instant) {
-        if self.input_ended || self.leaving.is_some() {
+    pub(crate) fn enqueue(&mut self, requests: Vec<SessionRequest>, now: Instant) {
+        if self.input_ended || self.closing.is_some() {
             return;
         }
-        self.note_activity(now);
-        self.bytes += calls.iter().map(Call::bytes).sum::<usize>();
-        self.slots.extend(calls.into_iter().map(|call| Slot {
-            call,
-            state: State::Queued(None),
-            since: None,
+        self.record_activity(now);
+        self.bytes += requests
+            .iter()
+            .map(SessionRequest::memory_bytes)
+            .sum::<usize>();
+        self.slots.extend(requests.into_iter().map(|request| Slot {
+            request,
+            state: RouteState::Queued(None),
+            started_at: None,
             sent_at: None,
             rerouted: false,
         }));
     }
 
     /// Handles the client closing its sending side. Reserves no longer wait after that.
-    pub(crate) fn hung_up(&mut self) {
+    pub(crate) fn on_hang_up(&mut self) {
         if !std::mem::replace(&mut self.has_hung_up, true) {
-            let legs = self.legs.keys();
-            let actions = legs.map(|group| Action::Control(*group, LegRequest::HalfClose));
+            let sessions = self.sessions.keys();
+            let actions =
+                sessions.map(|group| RouterAction::Control(*group, GroupRequest::HalfClose));
             self.actions.extend(actions);
         }
     }
 
     /// Handles the end of the client's input, once all of it has been read.
-    pub(crate) fn half_closed(&mut self) {
-        self.hung_up();
+    pub(crate) fn on_input_end(&mut self) {
+        self.on_hang_up();
         self.input_ended = true;
     }
 
     /// Whether a client that is being drained must first receive an answer. Reserves are excluded, because
     /// the connection would close while the client works on the job.
-    fn owes_answer(&self) -> bool {
+    fn has_pending_reply(&self) -> bool {
         self.slots.front().is_some_and(|slot| match &slot.state {
-            State::Sent(group) => self.legs.contains_key(group) && !is_reserve(&slot.call),
-            State::Gathering(_) | State::DroppingReference(_) => true,
-            State::Queued(_) | State::Reserving(_) | State::Confirming(_) | State::Answered(_) => {
-                false
+            RouteState::Sent(group) => {
+                self.sessions.contains_key(group) && !is_reserve(&slot.request)
             }
+            RouteState::Gathering(_) | RouteState::DroppingReference(_) => true,
+            RouteState::Queued(_)
+            | RouteState::Reserving(_)
+            | RouteState::Confirming(_)
+            | RouteState::Done(_) => false,
         })
     }
 
     /// Makes all progress that is possible now. Returns when to call it again if no event arrives.
-    pub(crate) fn pump(&mut self, now: Instant) -> Option<Instant> {
-        self.reopen(now);
+    pub(crate) fn drive(&mut self, now: Instant) -> Option<Instant> {
+        self.reopen_due_sessions(now);
         self.on_timer(now);
         self.expire_reference_wait(now);
         let mut index = 0_usize;
         loop {
             index = index.saturating_sub(self.flush(now));
             while let Some(slot) = self.slots.get(index)
-                && !matches!(slot.state, State::Queued(_))
+                && !matches!(slot.state, RouteState::Queued(_))
             {
                 index += 1;
             }
-            if self.closed || index >= self.slots.len() || !self.advance(index, now) {
+            if self.closed || index >= self.slots.len() || !self.start_request(index, now) {
                 break;
             }
         }
@@ -280,17 +287,17 @@ impl Router {
         if self.input_ended && self.slots.is_empty() {
             self.close(CloseReason::HalfClosed);
         }
-        if let Some(why) = self.leaving
-            && !self.owes_answer()
+        if let Some(reason) = self.closing
+            && !self.has_pending_reply()
         {
-            self.close(why);
+            self.close(reason);
         }
         self.next_wakeup(now)
     }
 
-    fn close(&mut self, why: CloseReason) {
+    fn close(&mut self, reason: CloseReason) {
         if !std::mem::replace(&mut self.closed, true) {
-            self.actions.push(Action::Close(why));
+            self.actions.push(RouterAction::Close(reason));
         }
     }
 
@@ -302,7 +309,7 @@ impl Router {
         }
         self.slots.release_spare();
         self.watched.release_spare();
-        self.legs.values_mut().for_each(VecDeque::release_spare);
+        self.sessions.values_mut().for_each(VecDeque::release_spare);
         flushed
     }
 
@@ -310,35 +317,35 @@ impl Router {
     fn emit_first(&mut self, now: Instant) -> bool {
         let first = self
             .slots
-            .pop_front_if(|slot| matches!(slot.state, State::Answered(_)));
+            .pop_front_if(|slot| matches!(slot.state, RouteState::Done(_)));
         let Some(Slot {
-            state: State::Answered(answer),
-            call,
+            state: RouteState::Done(reply),
+            request,
             ..
         }) = first
         else {
             return false;
         };
-        self.bytes = self.bytes.saturating_sub(call.bytes());
-        self.first += 1;
-        self.actions.push(Action::Answer(answer));
-        self.note_activity(now);
+        self.bytes = self.bytes.saturating_sub(request.memory_bytes());
+        self.first_number += 1;
+        self.actions.push(RouterAction::Reply(reply));
+        self.record_activity(now);
         true
     }
 
     fn next_wakeup(&self, now: Instant) -> Option<Instant> {
         let mut later = self.slots.iter().skip(1);
-        let waiting = later.find(|slot| matches!(slot.state, State::Queued(_)));
-        let slots = self.slots.iter().take(1).chain(waiting);
+        let next_queued = later.find(|slot| matches!(slot.state, RouteState::Queued(_)));
+        let slots = self.slots.iter().take(1).chain(next_queued);
         let slots = slots.filter_map(|slot| match &slot.state {
-            State::Queued(from) => *from,
-            State::Gathering(gathering) => Some(gathering.until()),
-            State::Reserving(reserve) => reserve.next_wakeup(now, self.group_timeout),
-            State::Confirming(confirming) => confirming.retry_at(),
-            State::Sent(_) | State::DroppingReference(_) => slot.reference_deadline(),
-            State::Answered(_) => None,
+            RouteState::Queued(not_before) => *not_before,
+            RouteState::Gathering(gathering) => Some(gathering.deadline()),
+            RouteState::Reserving(reserve) => reserve.next_wakeup(now, self.group_timeout),
+            RouteState::Confirming(confirming) => confirming.retry_at(),
+            RouteState::Sent(_) | RouteState::DroppingReference(_) => slot.reference_deadline(),
+            RouteState::Done(_) => None,
         });
-        let others = self.reopen.values().copied().chain(self.quitting);
+        let others = self.reopen_at.values().copied().chain(self.quit_deadline);
         // Anything that was already due is waiting for an event, not for a timer.
         slots.chain(others).filter(|at| *at > now).min()
     }

@@ -5,88 +5,96 @@ use std::time::{Duration, Instant};
 use trellis_types::{Seconds, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
-use super::{Action, Expect, Plan, REFERENCE_TIMEOUT, Router, Slot, State, gather::PartialAnswers};
-use crate::{Answer, Call, Refer, Routed};
+use super::{
+    ExpectedReply, Plan, REFERENCE_TIMEOUT, RouteState, Router, RouterAction, Slot,
+    gather::PartialReplies,
+};
+use crate::{RoutedRequest, SessionReply, SessionRequest, TubeRefChange};
 
 /// How long `quit` waits for the groups to release the client's jobs.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Router {
     /// Starts the call at `index`. Returns false if the pipeline has to wait.
-    pub(super) fn advance(&mut self, index: usize, now: Instant) -> bool {
+    pub(super) fn start_request(&mut self, index: usize, now: Instant) -> bool {
         let slot = &self.slots[index];
-        if self.leaving.is_some()
-            || self.quitting.is_some()
-            || matches!(slot.state, State::Queued(Some(from)) if from > now)
+        if self.closing.is_some()
+            || self.quit_deadline.is_some()
+            || matches!(slot.state, RouteState::Queued(Some(not_before)) if not_before > now)
         {
             return false;
         }
-        let waited = slot.since.map_or(Duration::ZERO, |since| now - since);
+        let waited = slot
+            .started_at
+            .map_or(Duration::ZERO, |started_at| now - started_at);
         let plan = self.plan(index, now);
         let may_start = match &plan {
-            Plan::One(group, _) => {
+            Plan::Send(group, _) => {
                 !self.is_blocked(index) && (self.in_flight == 0 || self.active_group == *group)
             }
-            Plan::Answer(_) => !self.is_blocked(index),
+            Plan::Reply(_) => !self.is_blocked(index),
             _ => index == 0,
         };
         if !may_start {
             return false;
         }
         let slot = &mut self.slots[index];
-        if slot.since.is_none() {
-            slot.since = Some(now);
-            self.actions.push(Action::Note(slot.call.noted()));
+        if slot.started_at.is_none() {
+            slot.started_at = Some(now);
+            self.actions
+                .push(RouterAction::RecordStats(slot.request.stats()));
         }
-        let number = self.first + index as u64;
+        let number = self.first_number + index as u64;
         let state = match plan {
-            Plan::Answer(answer) => State::Answered(answer),
-            Plan::One(group, call) => {
+            Plan::Reply(reply) => RouteState::Done(reply),
+            Plan::Send(group, request) => {
                 if waited >= self.group_timeout
-                    && !may_keep_waiting(&self.slots[index].call, waited)
+                    && !may_keep_waiting(&self.slots[index].request, waited)
                 {
-                    State::Answered(timeout_answer(&call))
+                    RouteState::Done(timeout_reply(&request))
                 } else {
-                    self.send(group, call, Expect::Answer(number));
+                    self.send(group, request, ExpectedReply::Reply(number));
                     self.slots[index].sent_at = Some(now);
                     (self.in_flight, self.active_group) = (self.in_flight + 1, group);
-                    State::Sent(group)
+                    RouteState::Sent(group)
                 }
             }
-            Plan::AddReference(refer) => {
-                let group = self.table.owner(&refer.tube);
+            Plan::AddReference(tube_ref) => {
+                let group = self.table.owner(&tube_ref.tube);
                 if waited >= REFERENCE_TIMEOUT && group != self.home {
-                    self.reopen.entry(group).or_insert(now + REFERENCE_TIMEOUT);
-                    self.on_reference_added(index, number, Answer::Using(refer.tube))
+                    self.reopen_at
+                        .entry(group)
+                        .or_insert(now + REFERENCE_TIMEOUT);
+                    self.on_reference_added(index, number, SessionReply::Using(tube_ref.tube))
                 } else if waited >= self.group_timeout {
-                    State::Answered(Answer::InternalError)
+                    RouteState::Done(SessionReply::InternalError)
                 } else {
                     self.send(
                         group,
-                        Call::Refer(Box::new(refer)),
-                        Expect::AddReference(number),
+                        SessionRequest::TubeRef(Box::new(tube_ref)),
+                        ExpectedReply::AddReference(number),
                     );
                     (self.in_flight, self.active_group) = (self.in_flight + 1, group);
-                    State::Sent(group)
+                    RouteState::Sent(group)
                 }
             }
             Plan::Ignore(tube) => {
-                let known = self.watched.iter().position(|name| *name == tube);
-                let tube = known.map(|at| self.watched.swap_remove(at));
-                let answer = Answer::Watching(self.watched.len());
+                let position = self.watched.iter().position(|name| *name == tube);
+                let tube = position.map(|watched_index| self.watched.swap_remove(watched_index));
+                let reply = SessionReply::Watching(self.watched.len());
                 match tube {
-                    Some(tube) => self.drop_reference(tube, true, number, answer),
-                    None => State::Answered(answer),
+                    Some(tube) => self.drop_reference(tube, true, number, reply),
+                    None => RouteState::Done(reply),
                 }
             }
             Plan::Gather => {
                 let groups: Vec<_> = self.live_groups().collect();
                 for group in &groups {
-                    let call = self.routed(&self.slots[index].call, Vec::new());
-                    self.send(*group, call, Expect::Part(number));
+                    let request = self.with_tubes(&self.slots[index].request, Vec::new());
+                    self.send(*group, request, ExpectedReply::Part(number));
                 }
-                State::Gathering(PartialAnswers::new(
-                    &self.slots[index].call,
+                RouteState::Gathering(PartialReplies::new(
+                    &self.slots[index].request,
                     groups,
                     now,
                     self.group_timeout,
@@ -97,10 +105,14 @@ impl Router {
                 return true;
             }
             Plan::Quit => {
-                self.quitting = Some(now + QUIT_TIMEOUT);
-                let legs: Vec<_> = self.legs.keys().copied().collect();
-                for group in legs {
-                    self.send(group, Call::Request(Request::Quit), Expect::Nothing);
+                self.quit_deadline = Some(now + QUIT_TIMEOUT);
+                let sessions: Vec<_> = self.sessions.keys().copied().collect();
+                for group in sessions {
+                    self.send(
+                        group,
+                        SessionRequest::Beanstalk(Request::Quit),
+                        ExpectedReply::Discard,
+                    );
                 }
                 return false;
             }
@@ -113,63 +125,67 @@ impl Router {
     pub(super) fn is_blocked(&self, index: usize) -> bool {
         let first = self.slots.front().filter(|_| index > 0);
         first.is_some_and(|slot| match &slot.state {
-            State::Gathering(_)
-            | State::Reserving(_)
-            | State::Confirming(_)
-            | State::DroppingReference(_) => true,
-            State::Sent(_) => matches!(
-                &slot.call,
-                Call::Request(Request::Use(_) | Request::Watch(_))
+            RouteState::Gathering(_)
+            | RouteState::Reserving(_)
+            | RouteState::Confirming(_)
+            | RouteState::DroppingReference(_) => true,
+            RouteState::Sent(_) => matches!(
+                &slot.request,
+                SessionRequest::Beanstalk(Request::Use(_) | Request::Watch(_))
             ),
-            State::Queued(_) | State::Answered(_) => false,
+            RouteState::Queued(_) | RouteState::Done(_) => false,
         })
     }
 
     pub(super) fn plan(&self, index: usize, now: Instant) -> Plan {
         let slot = &self.slots[index];
-        let call = &slot.call;
-        let request = match call {
-            Call::Request(request) => request,
-            Call::Refused { refusal, .. } => return Plan::Answer(Answer::Refused(*refusal)),
-            Call::Ask(_) | Call::Routed(_) | Call::Refer(_) => {
-                return Plan::One(self.home, call.clone());
+        let request = &slot.request;
+        let command = match request {
+            SessionRequest::Beanstalk(command) => command,
+            SessionRequest::Invalid { error, .. } => {
+                return Plan::Reply(SessionReply::Invalid(*error));
+            }
+            SessionRequest::Command(_) | SessionRequest::Routed(_) | SessionRequest::TubeRef(_) => {
+                return Plan::Send(self.home, request.clone());
             }
         };
-        let one = |group| Plan::One(group, self.routed(call, Vec::new()));
-        let add_reference = |tube: &TubeName, watches| {
-            Plan::AddReference(Refer {
+        let send_to = |group| Plan::Send(group, self.with_tubes(request, Vec::new()));
+        let add_reference = |tube: &TubeName, is_watch| {
+            Plan::AddReference(TubeRefChange {
                 tube: tube.clone(),
-                watches,
-                begins: true,
+                is_watch,
+                is_add: true,
             })
         };
         // There is no wildcard arm, so that the compiler demands a route for every new command.
-        match request {
+        match command {
             Request::Quit => Plan::Quit,
-            Request::Use(tube) if *tube == self.used => Plan::Answer(Answer::Using(tube.clone())),
+            Request::Use(tube) if *tube == self.used => {
+                Plan::Reply(SessionReply::Using(tube.clone()))
+            }
             Request::Use(tube) => add_reference(tube, false),
             Request::Watch(tube) if self.watched.contains(tube) => {
-                Plan::Answer(Answer::Watching(self.watched.len()))
+                Plan::Reply(SessionReply::Watching(self.watched.len()))
             }
             Request::Watch(_) if self.watched.len() >= limits::WATCH_NAMES_MAX_DEFAULT => {
-                Plan::Answer(Answer::OutOfMemory)
+                Plan::Reply(SessionReply::OutOfMemory)
             }
             Request::Watch(tube) => add_reference(tube, true),
             Request::Ignore(tube) if self.watched == [tube.clone()] => {
-                Plan::Answer(Answer::NotIgnored)
+                Plan::Reply(SessionReply::NotIgnored)
             }
             Request::Ignore(tube) => Plan::Ignore(tube.clone()),
-            Request::ListTubeUsed => Plan::Answer(Answer::Using(self.used.clone())),
-            Request::ListTubesWatched => Plan::Answer(Answer::Tubes(self.watched.clone())),
+            Request::ListTubeUsed => Plan::Reply(SessionReply::Using(self.used.clone())),
+            Request::ListTubesWatched => Plan::Reply(SessionReply::Tubes(self.watched.clone())),
 
-            Request::Put { .. } if self.draining => Plan::Answer(Answer::Draining),
+            Request::Put { .. } if self.draining => Plan::Reply(SessionReply::Draining),
             Request::Put { .. }
             | Request::PeekReady
             | Request::PeekDelayed
             | Request::PeekBuried
-            | Request::Kick { .. } => one(self.table.owner(&self.used)),
+            | Request::Kick { .. } => send_to(self.table.owner(&self.used)),
             Request::StatsTube(tube) | Request::PauseTube { tube, .. } => {
-                one(self.table.owner(tube))
+                send_to(self.table.owner(tube))
             }
             Request::Delete(job)
             | Request::Release { job, .. }
@@ -178,19 +194,19 @@ impl Router {
             | Request::ReserveJob(job)
             | Request::KickJob(job)
             | Request::Peek(job)
-            | Request::StatsJob(job) => one(self.group_of(*job)),
+            | Request::StatsJob(job) => send_to(self.group_of_job(*job)),
             Request::Stats | Request::ListTubes => Plan::Gather,
 
             Request::Reserve | Request::ReserveWithTimeout(_) if self.quiet_since.is_some() => {
-                Plan::Answer(Answer::TimedOut)
+                Plan::Reply(SessionReply::TimedOut)
             }
             Request::Reserve | Request::ReserveWithTimeout(_) => {
                 let groups = self.reserve_groups();
                 let mut groups = groups.iter();
                 match (groups.next(), groups.next()) {
                     (Some(only), None) => {
-                        let call = with_remaining_timeout(slot, now);
-                        Plan::One(*only, self.routed(&call, self.watched.clone()))
+                        let request = with_remaining_timeout(slot, now);
+                        Plan::Send(*only, self.with_tubes(&request, self.watched.clone()))
                     }
                     _ => Plan::MultiGroupReserve,
                 }
@@ -199,10 +215,14 @@ impl Router {
     }
 
     /// Adds the used and watched tubes to a call, as a leg requires.
-    pub(super) fn routed(&self, call: &Call, watched: Vec<TubeName>) -> Call {
-        match call {
-            Call::Request(request) => Call::Routed(Box::new(Routed {
-                request: request.clone(),
+    pub(super) fn with_tubes(
+        &self,
+        request: &SessionRequest,
+        watched: Vec<TubeName>,
+    ) -> SessionRequest {
+        match request {
+            SessionRequest::Beanstalk(command) => SessionRequest::Routed(Box::new(RoutedRequest {
+                request: command.clone(),
                 used: self.used.clone(),
                 watched,
             })),
@@ -212,47 +232,49 @@ impl Router {
 }
 
 /// Returns the slot's call, with the timeout of a reserve reduced by the time already spent.
-fn with_remaining_timeout(slot: &Slot, now: Instant) -> Call {
-    match (&slot.call, slot.since) {
-        (Call::Request(Request::ReserveWithTimeout(all)), Some(since)) => {
-            let waited = (now - since).as_secs();
-            let left = u64::from(all.0).saturating_sub(waited);
-            let left = Seconds(u32::try_from(left).unwrap_or(u32::MAX));
-            Call::Request(Request::ReserveWithTimeout(left))
+fn with_remaining_timeout(slot: &Slot, now: Instant) -> SessionRequest {
+    match (&slot.request, slot.started_at) {
+        (SessionRequest::Beanstalk(Request::ReserveWithTimeout(timeout)), Some(started_at)) => {
+            let waited = (now - started_at).as_secs();
+            let remaining = u64::from(timeout.0).saturating_sub(waited);
+            let remaining = Seconds(u32::try_from(remaining).unwrap_or(u32::MAX));
+            SessionRequest::Beanstalk(Request::ReserveWithTimeout(remaining))
         }
-        (call, _) => call.clone(),
+        (request, _) => request.clone(),
     }
 }
 
 /// Whether a call may outlast the group timeout, because its client has asked to wait anyway.
-fn may_keep_waiting(call: &Call, waited: Duration) -> bool {
-    match call.request() {
+fn may_keep_waiting(request: &SessionRequest, waited: Duration) -> bool {
+    match request.as_beanstalk() {
         Some(Request::Reserve) => true,
-        Some(Request::ReserveWithTimeout(all)) => waited < Duration::from_secs(all.0.into()),
+        Some(Request::ReserveWithTimeout(timeout)) => {
+            waited < Duration::from_secs(timeout.0.into())
+        }
         _ => false,
     }
 }
 
-pub(super) fn is_reserve(call: &Call) -> bool {
+pub(super) fn is_reserve(request: &SessionRequest) -> bool {
     matches!(
-        call.request(),
+        request.as_beanstalk(),
         Some(Request::Reserve | Request::ReserveWithTimeout(_))
     )
 }
 
 /// Returns the answer to a command that no group accepted in time.
-fn timeout_answer(call: &Call) -> Answer {
-    match call.request() {
-        Some(Request::Put { .. }) => Answer::Draining,
-        _ => Answer::InternalError,
+fn timeout_reply(request: &SessionRequest) -> SessionReply {
+    match request.as_beanstalk() {
+        Some(Request::Put { .. }) => SessionReply::Draining,
+        _ => SessionReply::InternalError,
     }
 }
 
 /// Whether a command can be retried even if it may have been executed: it is read-only, or its effect ends
 /// with the session.
-pub(super) fn is_retryable(call: &Call) -> bool {
+pub(super) fn is_retryable(request: &SessionRequest) -> bool {
     matches!(
-        call.request(),
+        request.as_beanstalk(),
         Some(
             Request::Reserve
                 | Request::ReserveWithTimeout(_)
@@ -269,9 +291,9 @@ pub(super) fn is_retryable(call: &Call) -> bool {
 }
 
 /// Whether the answer may report a tube as empty, which is only reliable if it comes from the tube's owner.
-pub(super) fn reports_empty_tube(call: &Call, answer: &Answer) -> bool {
+pub(super) fn reports_empty_tube(request: &SessionRequest, reply: &SessionReply) -> bool {
     let about_tube = matches!(
-        call.request(),
+        request.as_beanstalk(),
         Some(
             Request::PeekReady
                 | Request::PeekDelayed
@@ -285,7 +307,10 @@ pub(super) fn reports_empty_tube(call: &Call, answer: &Answer) -> bool {
     );
     about_tube
         && matches!(
-            answer,
-            Answer::NotFound | Answer::TimedOut | Answer::Kicked(0) | Answer::TubeStats(_)
+            reply,
+            SessionReply::NotFound
+                | SessionReply::TimedOut
+                | SessionReply::Kicked(0)
+                | SessionReply::TubeStats(_)
         )
 }

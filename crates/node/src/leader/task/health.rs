@@ -1,27 +1,27 @@
 //! Writes the findings of the fault detector to the log (docs/adr/0015).
 
-use trellis_queue::{LEVEL_4, LeaderCommand, Machine, OriginView};
+use trellis_queue::{IncarnationView, LEVEL_4, LeaderCommand, Machine};
 use trellis_types::Timestamp;
 
-use super::{LeaderTask, What};
+use super::{LeaderTask, ProposalKind};
 use crate::incidents::Faults;
 
 impl LeaderTask {
     /// Records faults, and lets deliveries time out whose whole time is accounted for.
-    pub(super) async fn check_health(&mut self, origins: &[OriginView]) {
-        let now = self.stamp();
-        let active = origins.iter().filter(|view| !view.suspended);
+    pub(super) async fn check_health(&mut self, incarnations: &[IncarnationView]) {
+        let now = self.next_timestamp();
+        let active = incarnations.iter().filter(|view| !view.suspended);
         let active: Vec<_> = active.filter_map(|view| view.open).collect();
-        self.faults.watch(&active, now);
+        self.faults.track(&active, now);
 
         let through = self
             .faults
-            .observed_through(now, self.core.groups.table().is_some());
+            .observed_through(now, self.context.sharding.table().is_some());
         let next = self
             .consensus
             .with_machine(Machine::next_unconfirmed_timeout);
         let confirmed = next.is_some_and(|at| at <= through).then_some(through);
-        if !self.confirming && (confirmed.is_some() || self.faults_proposed == 0) {
+        if !self.confirmation_in_flight && (confirmed.is_some() || self.fault_proposals == 0) {
             self.propose_health(confirmed).await;
         }
     }
@@ -29,23 +29,27 @@ impl LeaderTask {
     pub(super) async fn propose_health(&mut self, confirmed: Option<Timestamp>) {
         let confirms = confirmed.is_some();
         // A confirmation must not rely on an earlier proposal, which may still fail.
-        let mut faults = self.faults.take();
+        let mut faults = self.faults.take_pending();
         if confirms {
-            faults.add(self.unconfirmed_faults.clone());
+            faults.add(self.uncommitted_faults.clone());
         }
         let mut commands = self
             .consensus
             .with_machine(|machine| fault_commands(&faults, machine));
         let is_fault = !commands.is_empty();
         if is_fault {
-            self.unconfirmed_faults.add(faults);
+            self.uncommitted_faults.add(faults);
         }
         commands.extend(confirmed.map(LeaderCommand::ConfirmHealth));
         if !commands.is_empty() {
-            self.faults_proposed += usize::from(is_fault);
-            self.confirming |= confirms;
-            self.propose(Vec::new(), commands, What::Health { is_fault, confirms })
-                .await;
+            self.fault_proposals += usize::from(is_fault);
+            self.confirmation_in_flight |= confirms;
+            self.propose(
+                Vec::new(),
+                commands,
+                ProposalKind::Health { is_fault, confirms },
+            )
+            .await;
         }
     }
 }

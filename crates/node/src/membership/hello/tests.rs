@@ -31,259 +31,273 @@ fn membership(index: u64, ids: &[u64]) -> Membership {
 }
 
 /// Node 1 of three, restarted with run 4, term 3 and log index 90.
-fn restarted() -> Own {
-    Own {
+fn restarted() -> LocalProgress {
+    LocalProgress {
         id: NodeId(1),
         name: "n1".into(),
-        run: Run(4),
+        epoch: Epoch(4),
         term: 3,
         flushed: 90,
         membership: membership(0, &[1, 2, 3]),
         cluster: OURS,
-        initial: BTreeSet::new(),
+        initial_voters: BTreeSet::new(),
     }
 }
 
-fn answer(from: u64) -> HelloAnswer {
-    HelloAnswer {
+fn response(from: u64) -> HelloResponse {
+    HelloResponse {
         from: NodeId(from),
         name: format!("n{from}"),
         cluster: Some(OURS),
-        formed: true,
-        leads: false,
+        has_log: true,
+        is_leader: false,
         leader: None,
         membership: membership(0, &[1, 2, 3]),
-        knows: Known {
-            run: Run(4),
+        caller_progress: DurableProgress {
+            epoch: Epoch(4),
             term: 3,
             flushed: 90,
         },
         removed: false,
-        twin: None,
-        awaits: Vec::new(),
+        duplicate: None,
+        awaited_members: Vec::new(),
     }
 }
 
-fn verdict(own: &Own, answers: impl IntoIterator<Item = HelloAnswer>) -> HelloVerdict {
-    hello_verdict(
-        own,
-        &answers
+fn decide(
+    local: &LocalProgress,
+    responses: impl IntoIterator<Item = HelloResponse>,
+) -> HelloDecision {
+    decide_hello(
+        local,
+        &responses
             .into_iter()
-            .map(|answer| (answer.from, answer))
+            .map(|response| (response.from, response))
             .collect(),
     )
 }
 
-fn waits_for(verdict: &HelloVerdict, needle: &str) {
-    match verdict {
-        HelloVerdict::Wait(why) => assert!(why.contains(needle), "{why:?} lacks {needle:?}"),
+fn assert_waits_for(decision: &HelloDecision, needle: &str) {
+    match decision {
+        HelloDecision::Wait(reason) => {
+            assert!(reason.contains(needle), "{reason:?} lacks {needle:?}")
+        }
         other => panic!("expected to wait for {needle}, got {other:?}"),
     }
 }
 
 #[test]
-fn a_restarted_node_waits_for_a_majority_of_whom_none_hears_a_leader() {
-    let own = restarted();
-    waits_for(&verdict(&own, []), "n2 at n2:1");
+fn a_restarted_node_waits_for_a_leaderless_majority() {
+    let local = restarted();
+    assert_waits_for(&decide(&local, []), "n2 at n2:1");
     assert_eq!(
-        verdict(&own, [answer(2)]),
-        HelloVerdict::Go(Go::NobodyLeads)
+        decide(&local, [response(2)]),
+        HelloDecision::Participate(ParticipateReason::LeaderlessMajority)
     );
 }
 
 #[test]
-fn one_that_hears_a_leader_sends_the_node_to_that_leader() {
-    let own = restarted();
-    let hears = HelloAnswer {
+fn a_node_waits_for_the_leader_that_a_peer_reports() {
+    let local = restarted();
+    let with_leader = HelloResponse {
         leader: Some(NodeId(3)),
-        ..answer(2)
+        ..response(2)
     };
-    waits_for(&verdict(&own, [hears.clone()]), "in contact with n2");
-    let leader = HelloAnswer {
-        leads: true,
+    assert_waits_for(&decide(&local, [with_leader.clone()]), "in contact with n2");
+    let leader = HelloResponse {
+        is_leader: true,
         leader: Some(NodeId(3)),
-        ..answer(3)
+        ..response(3)
     };
     assert_eq!(
-        verdict(&own, [hears, leader]),
-        HelloVerdict::Go(Go::LeaderAnswered(NodeId(3)))
+        decide(&local, [with_leader, leader]),
+        HelloDecision::Participate(ParticipateReason::LeaderResponded(NodeId(3)))
     );
 }
 
 #[test]
-fn a_majority_without_a_leader_outweighs_one_that_still_hears_the_dead_one() {
-    let mut own = restarted();
-    own.membership = membership(0, &[1, 2, 3, 4, 5]);
-    let five = |from| HelloAnswer {
-        membership: own.membership.clone(),
-        ..answer(from)
+fn a_leaderless_majority_suffices_even_if_one_peer_reports_a_leader() {
+    let mut local = restarted();
+    local.membership = membership(0, &[1, 2, 3, 4, 5]);
+    let in_five_voters = |from| HelloResponse {
+        membership: local.membership.clone(),
+        ..response(from)
     };
-    let hears = HelloAnswer {
+    let with_leader = HelloResponse {
         leader: Some(NodeId(5)),
-        ..five(2)
+        ..in_five_voters(2)
     };
-    waits_for(
-        &verdict(&own, [hears.clone(), five(3)]),
+    assert_waits_for(
+        &decide(&local, [with_leader.clone(), in_five_voters(3)]),
         "in contact with n2",
     );
     assert_eq!(
-        verdict(&own, [hears, five(3), five(4)]),
-        HelloVerdict::Go(Go::NobodyLeads)
+        decide(&local, [with_leader, in_five_voters(3), in_five_voters(4)]),
+        HelloDecision::Participate(ParticipateReason::LeaderlessMajority)
     );
 }
 
 #[test]
-fn the_only_voter_needs_nobody() {
-    let mut own = restarted();
-    own.membership = membership(0, &[1]);
-    assert_eq!(verdict(&own, []), HelloVerdict::Go(Go::NobodyLeads));
+fn a_single_voter_needs_no_response() {
+    let mut local = restarted();
+    local.membership = membership(0, &[1]);
+    assert_eq!(
+        decide(&local, []),
+        HelloDecision::Participate(ParticipateReason::LeaderlessMajority)
+    );
 }
 
 #[test]
-fn the_newest_membership_counts() {
+fn the_majority_is_taken_from_the_newest_membership() {
     // Alone when it stopped; two more have joined since.
-    let mut own = restarted();
-    own.membership = membership(0, &[1]);
-    let newer = HelloAnswer {
+    let mut local = restarted();
+    local.membership = membership(0, &[1]);
+    let newer = HelloResponse {
         membership: membership(50, &[1, 2, 3, 4, 5]),
-        ..answer(2)
+        ..response(2)
     };
-    waits_for(&verdict(&own, [newer]), "n3 at n3:1");
+    assert_waits_for(&decide(&local, [newer]), "n3 at n3:1");
 }
 
 #[test]
 fn both_halves_of_a_joint_membership_must_have_a_majority() {
-    let mut own = restarted();
-    own.membership.voters.push([1, 4, 5].map(NodeId).into());
-    waits_for(&verdict(&own, [answer(2)]), "node 0000000000000004");
-    let joint = |from| HelloAnswer {
-        membership: own.membership.clone(),
-        ..answer(from)
+    let mut local = restarted();
+    local.membership.voters.push([1, 4, 5].map(NodeId).into());
+    assert_waits_for(&decide(&local, [response(2)]), "node 0000000000000004");
+    let joint = |from| HelloResponse {
+        membership: local.membership.clone(),
+        ..response(from)
     };
     assert_eq!(
-        verdict(&own, [answer(2), joint(4)]),
-        HelloVerdict::Go(Go::NobodyLeads)
+        decide(&local, [response(2), joint(4)]),
+        HelloDecision::Participate(ParticipateReason::LeaderlessMajority)
     );
 }
 
 #[test]
-fn a_learner_counts_for_no_majority() {
-    let mut own = restarted();
-    own.id = NodeId(4);
-    waits_for(&verdict(&own, [answer(2)]), "n1 at n1:1");
+fn a_learner_does_not_count_toward_a_majority() {
+    let mut local = restarted();
+    local.id = NodeId(4);
+    assert_waits_for(&decide(&local, [response(2)]), "n1 at n1:1");
     assert_eq!(
-        verdict(&own, [answer(2), answer(3)]),
-        HelloVerdict::Go(Go::NobodyLeads)
+        decide(&local, [response(2), response(3)]),
+        HelloDecision::Participate(ParticipateReason::LeaderlessMajority)
     );
 }
 
 #[test]
-fn an_older_copy_of_the_folder_stops_whoever_notices_and_whatever_gives_it_away() {
-    for (what, knows) in [
+fn a_node_stops_if_a_peer_has_seen_a_higher_epoch_term_or_index() {
+    for (counter, caller_progress) in [
         (
             "run",
-            Known {
-                run: Run(5),
+            DurableProgress {
+                epoch: Epoch(5),
                 term: 3,
                 flushed: 90,
             },
         ),
         (
             "term",
-            Known {
-                run: Run(4),
+            DurableProgress {
+                epoch: Epoch(4),
                 term: 4,
                 flushed: 90,
             },
         ),
         (
             "log index",
-            Known {
-                run: Run(4),
+            DurableProgress {
+                epoch: Epoch(4),
                 term: 3,
                 flushed: 91,
             },
         ),
     ] {
-        let seen = HelloAnswer { knows, ..answer(2) };
-        match verdict(&restarted(), [seen, answer(3)]) {
-            HelloVerdict::Stop(stop) => {
-                let text = stop.to_string();
-                assert!(text.contains(what) && text.contains("n2"), "{text}");
+        let ahead = HelloResponse {
+            caller_progress,
+            ..response(2)
+        };
+        match decide(&restarted(), [ahead, response(3)]) {
+            HelloDecision::Stop(error) => {
+                let text = error.to_string();
+                assert!(text.contains(counter) && text.contains("n2"), "{text}");
                 assert!(
                     text.contains("empty data directory"),
-                    "it says what to do: {text}"
+                    "the message says what to do: {text}"
                 );
             }
-            other => panic!("{what}: {other:?}"),
+            other => panic!("{counter}: {other:?}"),
         }
     }
 }
 
 #[test]
-fn a_removed_node_stops_even_if_a_majority_would_have_it() {
-    let told = HelloAnswer {
+fn a_node_stops_if_one_peer_reports_its_removal() {
+    let reports_removal = HelloResponse {
         removed: true,
-        ..answer(3)
+        ..response(3)
     };
     assert_eq!(
-        verdict(&restarted(), [answer(2), told]),
-        HelloVerdict::Stop(HelloStop::Removed {
+        decide(&restarted(), [response(2), reports_removal]),
+        HelloDecision::Stop(HelloError::Removed {
             id: NodeId(1),
-            by: "n3".into()
+            reported_by: "n3".into()
         })
     );
 }
 
 #[test]
-fn nodes_of_another_cluster_count_for_nothing() {
-    let stranger = HelloAnswer {
+fn responses_from_another_cluster_are_ignored() {
+    let outsider = HelloResponse {
         cluster: Some(ClusterId(8)),
-        leads: true,
+        is_leader: true,
         removed: true,
-        knows: Known {
-            run: Run(99),
+        caller_progress: DurableProgress {
+            epoch: Epoch(99),
             term: 99,
             flushed: 99,
         },
-        ..answer(2)
+        ..response(2)
     };
-    waits_for(&verdict(&restarted(), [stranger]), "n2 at n2:1");
+    assert_waits_for(&decide(&restarted(), [outsider]), "n2 at n2:1");
 }
 
 #[test]
-fn before_the_first_entry_the_initial_members_are_the_electorate() {
-    let own = Own {
-        run: Run(0),
+fn before_the_first_entry_the_majority_is_of_the_initial_members() {
+    let local = LocalProgress {
+        epoch: Epoch(0),
         term: 0,
         flushed: 0,
         membership: Membership::default(),
-        initial: ["n1", "n2", "n3"].map(String::from).into(),
+        initial_voters: ["n1", "n2", "n3"].map(String::from).into(),
         ..restarted()
     };
-    let blank = |from| HelloAnswer {
-        formed: false,
+    let empty_node = |from| HelloResponse {
+        has_log: false,
         membership: Membership::default(),
-        knows: Known::default(),
-        ..answer(from)
+        caller_progress: DurableProgress::default(),
+        ..response(from)
     };
-    waits_for(&verdict(&own, []), "n2");
-    assert_eq!(verdict(&own, [blank(2)]), HelloVerdict::Go(Go::NobodyLeads));
-    let stranger = HelloAnswer {
+    assert_waits_for(&decide(&local, []), "n2");
+    assert_eq!(
+        decide(&local, [empty_node(2)]),
+        HelloDecision::Participate(ParticipateReason::LeaderlessMajority)
+    );
+    let outsider = HelloResponse {
         name: "n9".into(),
-        ..blank(9)
+        ..empty_node(9)
     };
-    waits_for(&verdict(&own, [stranger]), "n2");
+    assert_waits_for(&decide(&local, [outsider]), "n2");
 }
 
 #[test]
-fn a_leader_that_does_not_know_the_node_is_waited_for() {
-    let mut own = restarted();
-    own.id = NodeId(9);
-    let leader = HelloAnswer {
-        leads: true,
+fn a_node_waits_while_the_leader_does_not_list_it() {
+    let mut local = restarted();
+    local.id = NodeId(9);
+    let leader = HelloResponse {
+        is_leader: true,
         leader: Some(NodeId(3)),
-        ..answer(3)
+        ..response(3)
     };
-    waits_for(&verdict(&own, [leader]), "does not list this node");
+    assert_waits_for(&decide(&local, [leader]), "does not list this node");
 }

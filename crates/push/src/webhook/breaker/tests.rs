@@ -24,10 +24,10 @@ impl Fixture {
         self.start + Duration::from_secs(second)
     }
 
-    fn counts(&mut self, job: u64, kind: FailureKind, second: u64) -> bool {
+    fn failure_counts(&mut self, job: u64, kind: FailureKind, second: u64) -> bool {
         let failure = Failure {
             job: JobId(job),
-            sent: self.at(second),
+            sent_at: self.at(second),
             is_retry: self.counted.contains(&job),
             kind,
             retry_after: None,
@@ -57,16 +57,19 @@ impl Fixture {
 #[test]
 fn an_outage_costs_a_lone_message_nothing_until_the_grace_period_ends() {
     for kind in [Unreachable, Unavailable, Throttled] {
-        let mut it = Fixture::new(DAY);
+        let mut fixture = Fixture::new(DAY);
         assert!(
             (0..DAY)
                 .step_by(30)
-                .all(|second| !it.counts(1, kind, second))
+                .all(|second| !fixture.failure_counts(1, kind, second))
         );
-        assert!(it.counts(1, kind, DAY));
-        assert!(it.counts(1, kind, DAY + 3_600), "after a long backoff");
+        assert!(fixture.failure_counts(1, kind, DAY));
         assert!(
-            !it.counts(2, kind, 3 * DAY),
+            fixture.failure_counts(1, kind, DAY + 3_600),
+            "after a long backoff"
+        );
+        assert!(
+            !fixture.failure_counts(2, kind, 3 * DAY),
             "a later outage has its own grace period"
         );
     }
@@ -74,41 +77,45 @@ fn an_outage_costs_a_lone_message_nothing_until_the_grace_period_ends() {
 
 #[test]
 fn without_a_grace_period_every_failure_counts() {
-    let mut it = Fixture::new(0);
-    assert!((0..20).all(|job| it.counts(job, Unavailable, 0)));
+    let mut fixture = Fixture::new(0);
+    assert!((0..20).all(|job| fixture.failure_counts(job, Unavailable, 0)));
 }
 
 #[test]
 fn other_failures_count_until_five_messages_open_the_breaker() {
-    let mut it = Fixture::new(DAY);
-    assert!((0..20).all(|job| it.counts(job, Declined, 0)));
-    assert!((0..20).all(|_| it.counts(0, ServerError, 0)));
-    assert!((1..5).all(|job| it.counts(job, ServerError, 0)));
-    assert!((5..20).all(|job| !it.counts(job, ServerError, 0)));
-    it.breaker.record_success(JobId(99), it.at(0));
-    assert_eq!(it.breaker.permission(it.at(0)), Permission::All);
+    let mut fixture = Fixture::new(DAY);
+    assert!((0..20).all(|job| fixture.failure_counts(job, Declined, 0)));
+    assert!((0..20).all(|_| fixture.failure_counts(0, ServerError, 0)));
+    assert!((1..5).all(|job| fixture.failure_counts(job, ServerError, 0)));
+    assert!((5..20).all(|job| !fixture.failure_counts(job, ServerError, 0)));
+    fixture.breaker.record_success(JobId(99), fixture.at(0));
+    assert_eq!(fixture.breaker.permission(fixture.at(0)), Permission::All);
 }
 
 #[test]
 fn a_message_that_keeps_failing_between_successes_uses_up_its_retries() {
-    let mut it = Fixture::new(DAY);
+    let mut fixture = Fixture::new(DAY);
     let counted = [0, 1, 2, 3].map(|second| {
-        it.breaker.record_success(JobId(99), it.at(second));
-        it.counts(1, Unavailable, second)
+        fixture
+            .breaker
+            .record_success(JobId(99), fixture.at(second));
+        fixture.failure_counts(1, Unavailable, second)
     });
     assert_eq!(counted, [false, false, true, true]);
     assert!(
-        !it.counts(1, Unavailable, 4),
-        "nothing else gets through any more"
+        !fixture.failure_counts(1, Unavailable, 4),
+        "no other message has succeeded since"
     );
 }
 
 #[test]
 fn a_429_between_successes_costs_nothing_until_the_grace_period_ends() {
-    let mut it = Fixture::new(100);
+    let mut fixture = Fixture::new(100);
     for second in 0..=100 {
-        it.breaker.record_success(JobId(99), it.at(second));
-        assert_eq!(it.counts(1, Throttled, second), second == 100);
+        fixture
+            .breaker
+            .record_success(JobId(99), fixture.at(second));
+        assert_eq!(fixture.failure_counts(1, Throttled, second), second == 100);
     }
 }
 
@@ -119,12 +126,12 @@ fn untried_messages_get_a_trial_every_half_minute_unless_there_is_no_connection(
         (Unavailable, 200),
         (Unreachable, 1),
     ] {
-        let mut it = Fixture::new(DAY);
+        let mut fixture = Fixture::new(DAY);
         for job in 0..5 {
-            it.counts(job, kind, 0);
+            fixture.failure_counts(job, kind, 0);
         }
         assert_eq!(
-            it.rounds(),
+            fixture.rounds(),
             [(5, 1), (15, later), (35, later), (65, later), (95, later)]
         );
     }
@@ -132,28 +139,30 @@ fn untried_messages_get_a_trial_every_half_minute_unless_there_is_no_connection(
 
 #[test]
 fn retry_after_lengthens_the_pause() {
-    let mut it = Fixture::new(DAY);
-    it.breaker.open(Duration::from_secs(115), it.at(0));
-    assert_eq!(it.rounds(), [(115, 1)]);
+    let mut fixture = Fixture::new(DAY);
+    fixture
+        .breaker
+        .open(Duration::from_secs(115), fixture.at(0));
+    assert_eq!(fixture.rounds(), [(115, 1)]);
 }
 
 #[test]
 fn an_earlier_failure_does_not_use_up_the_grace_period() {
     for (kind, later) in [(ServerError, 20), (Unavailable, 1_000)] {
-        let mut it = Fixture::new(10);
-        it.counts(1, kind, 0);
-        assert!(!it.counts(1, Unavailable, later));
+        let mut fixture = Fixture::new(10);
+        fixture.failure_counts(1, kind, 0);
+        assert!(!fixture.failure_counts(1, Unavailable, later));
     }
 }
 
 #[test]
 fn trials_take_untried_messages_from_both_ends_and_then_rotate_through_the_others() {
-    let mut it = Fixture::new(DAY);
+    let mut fixture = Fixture::new(DAY);
     for (second, job) in [(0, 2), (1, 0), (2, 1)] {
-        it.counts(job, Unavailable, second);
+        fixture.failure_counts(job, Unavailable, second);
     }
     let candidates = (0..6).map(|job| (JobId(job), 1)).collect();
-    let chosen = it.breaker.choose_trials(candidates, 5);
+    let chosen = fixture.breaker.choose_trials(candidates, 5);
     assert_eq!(
         chosen.iter().map(|(job, _)| job.0).collect::<Vec<_>>(),
         [5, 3, 4, 2, 0]
@@ -162,28 +171,30 @@ fn trials_take_untried_messages_from_both_ends_and_then_rotate_through_the_other
 
 #[test]
 fn requests_that_finish_during_a_graceful_shutdown_are_no_evidence() {
-    let mut it = Fixture::new(DAY);
+    let mut fixture = Fixture::new(DAY);
     for second in 1..10 {
-        assert!(!it.counts(1, Unavailable, second));
-        it.breaker.record_success(JobId(100 + second), it.at(0));
+        assert!(!fixture.failure_counts(1, Unavailable, second));
+        fixture
+            .breaker
+            .record_success(JobId(100 + second), fixture.at(0));
     }
 }
 
 #[test]
 fn after_a_failure_batches_grow_with_the_requests_that_succeed_since() {
-    let mut it = Fixture::new(DAY);
-    assert_eq!(it.breaker.batch_max(), 1);
-    it.breaker.record_success(JobId(1), it.at(0));
-    assert_eq!(it.breaker.batch_max(), u64::MAX);
+    let mut fixture = Fixture::new(DAY);
+    assert_eq!(fixture.breaker.batch_max(), 1);
+    fixture.breaker.record_success(JobId(1), fixture.at(0));
+    assert_eq!(fixture.breaker.batch_max(), u64::MAX);
 
-    it.counts(2, Unavailable, 5);
+    fixture.failure_counts(2, Unavailable, 5);
     // These were in flight during the failure.
     for job in 10..20 {
-        it.breaker.record_success(JobId(job), it.at(4));
+        fixture.breaker.record_success(JobId(job), fixture.at(4));
     }
-    assert_eq!(it.breaker.batch_max(), 1);
+    assert_eq!(fixture.breaker.batch_max(), 1);
     for job in 20..24 {
-        it.breaker.record_success(JobId(job), it.at(6));
+        fixture.breaker.record_success(JobId(job), fixture.at(6));
     }
-    assert_eq!(it.breaker.batch_max(), 4);
+    assert_eq!(fixture.breaker.batch_max(), 4);
 }

@@ -8,13 +8,15 @@ use tokio::{
     time::{Instant, sleep},
 };
 use trellis_api::trace::{TRACEPARENT, is_traceparent};
-use trellis_node::{CommandError, Delivered, Unanswered, Worker, load_body};
-use trellis_queue::managed::{End, Order, Settle, Settling, WebhookResponse};
+use trellis_node::{CommandError, DeliveredMessage, SubmitError, Worker, load_body};
+use trellis_queue::managed::{
+    Disposition, QueuePosition, SettleCommand, Settlement, WebhookResponse,
+};
 use trellis_types::{JobId, limits};
 
 use super::{DeliveryPermit, QueueWorker, RETRY_DELAY};
 use crate::{
-    notes::stop_consumer,
+    annotations::stop_consumer,
     webhook::{
         breaker::{Failure, FailureKind},
         config::WebhookConfig,
@@ -35,7 +37,7 @@ impl QueueWorker {
     pub(super) fn start_deliveries(
         self: &Arc<Self>,
         session: Worker,
-        messages: impl Iterator<Item = (Delivered, Permits)>,
+        messages: impl Iterator<Item = (DeliveredMessage, Permits)>,
         config: &Arc<WebhookConfig>,
     ) {
         let deliveries = messages.map(|(delivered, (permit, memory))| {
@@ -59,7 +61,7 @@ impl QueueWorker {
     async fn settle_deliveries(
         self: Arc<Self>,
         mut session: Worker,
-        mut deliveries: JoinSet<(Settling, InFlight)>,
+        mut deliveries: JoinSet<(Settlement, InFlight)>,
     ) {
         let (mut unsettled, mut has_panicked) = (Vec::new(), false);
         loop {
@@ -81,7 +83,7 @@ impl QueueWorker {
             }
             // A command with an unknown outcome ends its session, which would return the messages that are still in
             // flight. Repeating a settlement is harmless.
-            if let Ok(mut other) = self.shared.core.worker()
+            if let Ok(mut other) = self.shared.data_plane.worker()
                 && self.settle(&mut other, unsettled.clone()).await
             {
                 unsettled.clear();
@@ -92,21 +94,21 @@ impl QueueWorker {
     /// Sends one message, and returns how to settle it.
     async fn deliver(
         &self,
-        delivered: Delivered,
+        delivered: DeliveredMessage,
         config: &WebhookConfig,
         memory: OwnedSemaphorePermit,
-    ) -> Settling {
-        let Delivered { message, body, .. } = delivered;
+    ) -> Settlement {
+        let DeliveredMessage { message, body, .. } = delivered;
         let (job, attempt, started) = (message.job, message.attempt, Instant::now());
-        let settling = |end, response| Settling {
+        let settlement = |disposition, response| Settlement {
             job,
             attempt,
-            end,
+            disposition,
             response,
         };
         let Ok(body) = load_body(body).await else {
             // The local disk is failing. Another node can deliver its copy of the message.
-            return settling(release(Duration::ZERO, Order::Own), None);
+            return settlement(release_after(Duration::ZERO, QueuePosition::Default), None);
         };
         let mut labels = message.labels.into_iter();
         let trace = labels.find(|(name, value)| name == TRACEPARENT && is_traceparent(value));
@@ -117,11 +119,13 @@ impl QueueWorker {
             body,
             trace: trace.map(|(_, value)| value),
             config,
-            now: self.shared.core.wall_ms() / 1_000,
+            now: self.shared.data_plane.wall_ms() / 1_000,
         };
         let ((outcome, status), was_stalled) = detect_stall(self.shared.sender.send(webhook)).await;
         drop(memory);
-        self.shared.metrics.delivered(&outcome, started.elapsed());
+        self.shared
+            .metrics
+            .record_delivery(&outcome, started.elapsed());
         self.adapt_concurrency(job, started, &outcome);
         let mut error = match &outcome {
             DeliveryOutcome::Failed { error, .. } | DeliveryOutcome::Refused(error) => {
@@ -129,22 +133,22 @@ impl QueueWorker {
             }
             _ => String::new(),
         };
-        let end = match outcome {
+        let disposition = match outcome {
             DeliveryOutcome::Failed { .. }
                 if was_stalled && started.elapsed() >= config.request_timeout() =>
             {
-                release(Duration::ZERO, Order::Own)
+                release_after(Duration::ZERO, QueuePosition::Default)
             }
             outcome => {
-                self.settlement_for(job, started, message.failures > 0, outcome)
+                self.disposition_for(job, started, message.failures > 0, outcome)
                     .await
             }
         };
         // A failure has its own copy.
-        if !matches!(end, End::Release { .. }) {
+        if !matches!(disposition, Disposition::Release { .. }) {
             error.clear();
         }
-        settling(end, Some(WebhookResponse { status, error }))
+        settlement(disposition, Some(WebhookResponse { status, error }))
     }
 
     fn adapt_concurrency(&self, job: JobId, sent: Instant, outcome: &DeliveryOutcome) {
@@ -164,53 +168,58 @@ impl QueueWorker {
     }
 
     /// Records the outcome of a delivery and decides how to settle the message.
-    async fn settlement_for(
+    async fn disposition_for(
         &self,
         job: JobId,
-        sent: Instant,
+        sent_at: Instant,
         is_retry: bool,
         outcome: DeliveryOutcome,
-    ) -> End {
-        let (core, queue) = (&self.shared.core, &self.queue);
+    ) -> Disposition {
+        let (data_plane, queue) = (&self.shared.data_plane, &self.queue);
         if outcome == DeliveryOutcome::Done {
-            self.record_success(job, sent);
-            return End::Done;
+            self.record_success(job, sent_at);
+            return Disposition::Ack;
         }
         // A follower may not have applied an acknowledged change of the consumer yet.
-        let is_current = core.catch_up().await.is_ok();
-        let settings = core.look(|machine| {
+        let is_current = data_plane.catch_up().await.is_ok();
+        let settings = data_plane.with_machine(|machine| {
             machine
                 .settings(queue)
                 .map(|(queue, totals)| (queue.clone(), totals.done))
         });
         let config = settings
             .flatten()
-            .and_then(|(queue, done)| Some((WebhookConfig::of(&queue)?, done)));
+            .and_then(|(queue, done)| Some((WebhookConfig::from_queue(&queue)?, done)));
         let Some((config, done)) =
             config.filter(|(config, _)| is_current && config.endpoint == self.endpoint)
         else {
-            return release(Duration::ZERO, Order::Own);
+            return release_after(Duration::ZERO, QueuePosition::Default);
         };
         *self.done_at_failure.lock() = done;
         match outcome {
-            DeliveryOutcome::Done => End::Done,
+            DeliveryOutcome::Done => Disposition::Ack,
             DeliveryOutcome::Rejected { error } => {
-                self.record_success(job, sent);
-                End::Dead { error }
+                self.record_success(job, sent_at);
+                Disposition::Reject { error }
             }
-            DeliveryOutcome::Failed { error, pause, kind } => {
+            DeliveryOutcome::Failed {
+                error,
+                retry_after,
+                kind,
+            } => {
                 *self.last_error.lock() = Some(error.clone());
                 let failure = Failure {
                     job,
-                    sent,
+                    sent_at,
                     is_retry,
                     kind,
-                    retry_after: pause,
+                    retry_after,
                     done,
                 };
                 let mut breaker = self.breaker.lock();
                 let was_open = breaker.open_until().is_some();
-                let excused = breaker.record_failure(failure, config.outage_grace, Instant::now());
+                let uncounted_delay =
+                    breaker.record_failure(failure, config.outage_grace, Instant::now());
                 match (was_open, breaker.open_until().is_some()) {
                     (false, true) => {
                         let error = redact::for_log(&error);
@@ -219,26 +228,28 @@ impl QueueWorker {
                     (true, false) => self.recovered.notify_one(),
                     _ => {}
                 }
-                match excused {
+                match uncounted_delay {
                     // The next trial is then another message, unless that has to wait for this one.
-                    Some(delay) if was_open && !config.ordered => release(delay, Order::Back),
-                    Some(delay) => release(delay, Order::Own),
-                    None => End::Fail {
-                        delay_ms: ms(pause.unwrap_or_default()),
+                    Some(delay) if was_open && !config.ordered => {
+                        release_after(delay, QueuePosition::Back)
+                    }
+                    Some(delay) => release_after(delay, QueuePosition::Default),
+                    None => Disposition::Fail {
+                        delay_ms: to_millis(retry_after.unwrap_or_default()),
                         error,
                     },
                 }
             }
-            DeliveryOutcome::Refused(why) => {
-                tracing::warn!(%queue, why, "webhook not sent");
-                self.open_breaker(why)
+            DeliveryOutcome::Refused(reason) => {
+                tracing::warn!(%queue, why = reason, "webhook not sent");
+                self.open_breaker(reason)
             }
             DeliveryOutcome::Gone => {
-                let why = "the receiver responded with 410 Gone";
-                let end = self.open_breaker(why.to_owned());
-                tracing::warn!(%queue, why, "webhook delivery stopped until the consumer is set again");
-                stop_consumer(core, queue, &self.endpoint, why).await;
-                end
+                let reason = "the receiver responded with 410 Gone";
+                let disposition = self.open_breaker(reason.to_owned());
+                tracing::warn!(%queue, why = reason, "webhook delivery stopped until the consumer is set again");
+                stop_consumer(data_plane, queue, &self.endpoint, reason).await;
+                disposition
             }
         }
     }
@@ -251,23 +262,26 @@ impl QueueWorker {
     }
 
     /// Opens the breaker for an error that the message did not cause.
-    fn open_breaker(&self, error: String) -> End {
+    fn open_breaker(&self, error: String) -> Disposition {
         *self.last_error.lock() = Some(error);
         let (mut breaker, now) = (self.breaker.lock(), Instant::now());
         breaker.open(Duration::ZERO, now);
-        release(breaker.open_until().unwrap_or(now) - now, Order::Own)
+        release_after(
+            breaker.open_until().unwrap_or(now) - now,
+            QueuePosition::Default,
+        )
     }
 
     /// Returns false if the result is unknown, in which case the session cannot be reused.
-    pub(super) async fn settle(&self, session: &mut Worker, items: Vec<Settling>) -> bool {
-        let settle = Settle {
+    pub(super) async fn settle(&self, session: &mut Worker, items: Vec<Settlement>) -> bool {
+        let settle = SettleCommand {
             tube: self.queue.clone(),
             items,
         };
         for _ in 0..SETTLE_ATTEMPTS {
             match session.settle(settle.clone()).await {
                 Ok(_) | Err(CommandError::Refused(_)) => return true,
-                Err(CommandError::Unanswered(Unanswered::NoMajority)) => {}
+                Err(CommandError::Submit(SubmitError::NoMajority)) => {}
                 Err(_) => return false,
             }
         }
@@ -276,15 +290,15 @@ impl QueueWorker {
 }
 
 /// Returns the message to the queue with a delay, without counting a failure.
-pub(super) fn release(pause: Duration, order: Order) -> End {
-    End::Release {
-        delay_ms: ms(pause),
-        order,
+pub(super) fn release_after(delay: Duration, position: QueuePosition) -> Disposition {
+    Disposition::Release {
+        delay_ms: to_millis(delay),
+        position,
         priority: None,
     }
 }
 
-fn ms(time: Duration) -> u64 {
+fn to_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -9,14 +9,14 @@ use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, watch},
     time::{Instant, sleep},
 };
-use trellis_node::{Delivered, Worker};
+use trellis_node::{DeliveredMessage, Worker};
 use trellis_queue::{
     LEVEL_3, Machine, Protocol, WorkerInfo,
-    managed::{Order, Pull, Settling},
+    managed::{PullCommand, QueuePosition, Settlement},
 };
 use trellis_types::{JobId, Seconds, TubeName, limits};
 
-use self::in_flight::release;
+use self::in_flight::release_after;
 use super::{
     breaker::{CircuitBreaker, Permission},
     capacity::BatchReservation,
@@ -34,7 +34,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The number of messages at each end of a queue that are searched for untried ones.
 const EXAMINED_MAX: usize = 5_000;
 /// The interval between checks whether the limits of a queue allow another trial.
-const LIMIT_POLL: Duration = Duration::from_millis(20);
+const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A node whose state is older than this pulls no batches. The leader may have suspended it, and unlike a waiting pull,
 /// a batch would still take messages that the node cannot deliver.
 const BATCH_LAG_MAX_MS: u64 = 500;
@@ -59,7 +59,7 @@ pub(crate) struct QueueWorker {
     /// Ends a pause when the breaker closes.
     recovered: Notify,
     /// One permit reserved for this queue, so that slow receivers of other queues cannot starve it.
-    reserved: Arc<Semaphore>,
+    reserved_permit: Arc<Semaphore>,
     /// The permit for the message that is being pulled.
     next_permit: Mutex<Option<DeliveryPermit>>,
 }
@@ -91,7 +91,7 @@ impl DeliveryPermit {
 struct Batch {
     /// Holds the messages. They return to the queue if it is dropped.
     session: Worker,
-    messages: Vec<Delivered>,
+    messages: Vec<DeliveredMessage>,
     /// The configuration changed during the pull. The session cannot wait again.
     is_outdated: bool,
 }
@@ -101,7 +101,7 @@ impl QueueWorker {
         let mut host = endpoint.url.host_str().unwrap_or_default().to_owned();
         host.truncate(host.floor_char_boundary(limits::WORKER_TEXT_BYTES_MAX));
         Arc::new(Self {
-            identity: WorkerInfo::at(Protocol::Webhook, host),
+            identity: WorkerInfo::from_address(Protocol::Webhook, host),
             queue,
             shared,
             breaker: Mutex::default(),
@@ -111,7 +111,7 @@ impl QueueWorker {
             throttle: Mutex::default(),
             finished: Notify::new(),
             recovered: Notify::new(),
-            reserved: Arc::new(Semaphore::new(1)),
+            reserved_permit: Arc::new(Semaphore::new(1)),
             next_permit: Mutex::default(),
         })
     }
@@ -148,23 +148,23 @@ impl QueueWorker {
             }
             return None;
         }
-        let (core, now) = (&self.shared.core, Instant::now());
+        let (data_plane, now) = (&self.shared.data_plane, Instant::now());
         if self.breaker.lock().is_retry_after_active(now) {
             trials.clear();
         }
         while let Some(&(job, attempts)) = trials.last() {
-            let state = core.look(|machine| {
+            let state = data_plane.with_machine(|machine| {
                 // Another node may have tried it since.
                 machine
                     .message(job)
-                    .filter(|it| it.attempt == attempts && it.queue == self.queue)?;
+                    .filter(|message| message.attempt == attempts && message.queue == self.queue)?;
                 machine
-                    .is_candidate(job)
+                    .is_eligible(job)
                     .then(|| machine.would_reserve(std::slice::from_ref(&self.queue)))
             });
             match state.flatten() {
                 None => drop(trials.pop()),
-                Some(false) => return Some(LIMIT_POLL),
+                Some(false) => return Some(LIMIT_POLL_INTERVAL),
                 Some(true) => {
                     let pause = self.send_next(config, Some(job), changes).await;
                     // It stays on the list if another node has just used up the queue's limit.
@@ -193,8 +193,8 @@ impl QueueWorker {
 
     /// Returns the messages for a round of trials, with their attempt counts. The next one to try is last.
     fn trial_candidates(&self, limit: usize) -> Vec<(JobId, u32)> {
-        let found = self.shared.core.look(|machine| {
-            let mut all = machine.candidates(&self.queue);
+        let found = self.shared.data_plane.with_machine(|machine| {
+            let mut all = machine.delivery_candidates(&self.queue);
             let front: Vec<_> = all.by_ref().take(EXAMINED_MAX).collect();
             let back: Vec<_> = all.rev().take(EXAMINED_MAX).collect();
             front
@@ -221,8 +221,8 @@ impl QueueWorker {
         let Some(mut reservation) = self.reserve_batch(config) else {
             return ControlFlow::Continue(());
         };
-        let pull = Pull {
-            max: reservation.messages(),
+        let pull = PullCommand {
+            messages_max: reservation.messages(),
             bytes_max: reservation.bytes_max(),
             wait: Some(Seconds(0)),
             ..self.single_pull(config)
@@ -241,12 +241,15 @@ impl QueueWorker {
         if is_paused || batch.is_outdated || !self.is_current(config) {
             return ControlFlow::Break(self.release_all(batch).await);
         }
-        let Some(permits) =
-            reservation.split(batch.messages.iter().map(|it| it.message.body_bytes))
-        else {
+        let Some(permits) = reservation.split(
+            batch
+                .messages
+                .iter()
+                .map(|delivered| delivered.message.body_bytes),
+        ) else {
             // A message that exceeds `bytes_max` arrives alone, and has to wait for more memory.
             // It prefers the reserved permit, because slow receivers of other queues may hold the shared memory.
-            let reserved = Arc::clone(&self.reserved).try_acquire_owned().ok();
+            let reserved = Arc::clone(&self.reserved_permit).try_acquire_owned().ok();
             let shared = reservation.into_delivery().map(DeliveryPermit::shared);
             *self.next_permit.lock() = reserved.map(DeliveryPermit::reserved).or(shared);
             return ControlFlow::Break(self.start_single(batch, None, config, changes).await);
@@ -268,8 +271,8 @@ impl QueueWorker {
         let available = self.throttle.lock().available();
         let allowed =
             Some(self.breaker.lock().batch_max().min(available)).filter(|max| *max > 1)?;
-        let now = self.shared.core.cluster_time()?;
-        let wanted = self.shared.core.look(|machine| {
+        let now = self.shared.data_plane.cluster_time()?;
+        let wanted = self.shared.data_plane.with_machine(|machine| {
             let is_behind = now.ms_since(machine.now()) > BATCH_LAG_MAX_MS;
             if is_behind || !machine.would_reserve(std::slice::from_ref(&self.queue)) {
                 return None;
@@ -295,7 +298,7 @@ impl QueueWorker {
     ) -> Option<Duration> {
         drop(self.next_permit.lock().take());
         let (reserved, shared) = (
-            Arc::clone(&self.reserved),
+            Arc::clone(&self.reserved_permit),
             Arc::clone(&self.shared.capacity.deliveries),
         );
         let permit = tokio::select! {
@@ -305,10 +308,12 @@ impl QueueWorker {
             _ = changes.changed() => return None,
         };
         *self.next_permit.lock() = permit.ok();
-        let pull = Pull {
+        let pull = PullCommand {
             wait: trial.map(|_| Seconds(0)),
             // Below level 3 a trial gets whichever message is next.
-            only: trial.filter(|_| self.shared.core.look(Machine::feature_level) >= Some(LEVEL_3)),
+            only_message: trial.filter(|_| {
+                self.shared.data_plane.with_machine(Machine::feature_level) >= Some(LEVEL_3)
+            }),
             ..self.single_pull(config)
         };
         let batch = match self.pull(pull, changes).await {
@@ -316,7 +321,8 @@ impl QueueWorker {
             Err(pause) => return pause,
         };
         if batch.messages.is_empty() {
-            return (!batch.is_outdated).then_some(trial.map_or(RETRY_DELAY, |_| LIMIT_POLL));
+            return (!batch.is_outdated)
+                .then_some(trial.map_or(RETRY_DELAY, |_| LIMIT_POLL_INTERVAL));
         }
         self.start_single(batch, trial, config, changes).await
     }
@@ -334,7 +340,7 @@ impl QueueWorker {
             .next_permit
             .lock()
             .as_ref()
-            .is_some_and(|it| it.is_reserved);
+            .is_some_and(|permit| permit.is_reserved);
         let memory = self.shared.capacity.acquire_bytes(body_bytes, is_reserved);
         let Ok(Some(memory)) = tokio::time::timeout(MEMORY_WAIT, memory).await else {
             // Another node may have room. Pulling again before this one has would only use up attempt numbers.
@@ -343,10 +349,10 @@ impl QueueWorker {
             pause?;
             tokio::select! {
                 _ = self.shared.capacity.acquire_bytes(body_bytes, is_reserved) => {}
-                _ = self.reserved.acquire(), if !is_reserved => {}
+                _ = self.reserved_permit.acquire(), if !is_reserved => {}
                 _ = changes.changed() => return None,
             }
-            return Some(LIMIT_POLL);
+            return Some(LIMIT_POLL_INTERVAL);
         };
         if batch.is_outdated || !self.is_current(config) {
             return self.release_all(batch).await;
@@ -365,25 +371,25 @@ impl QueueWorker {
     }
 
     /// A pull that waits for one message.
-    fn single_pull(&self, config: &WebhookConfig) -> Pull {
-        Pull {
+    fn single_pull(&self, config: &WebhookConfig) -> PullCommand {
+        PullCommand {
             tube: self.queue.clone(),
-            max: 1,
+            messages_max: 1,
             bytes_max: limits::PULLED_BYTES_MAX,
             timeout: Some(Seconds(config.timeout.0.saturating_add(SETTLE_MARGIN.0))),
             wait: None,
-            only: None,
-            runs: false,
+            only_message: None,
+            consecutive: false,
             lease: false,
             worker: Some(self.identity.clone()),
-            request: None,
+            idempotency_key: None,
         }
     }
 
     /// Pulls until the configuration changes. An error carries the pause before the next attempt, if one is needed.
     async fn pull(
         &self,
-        pull: Pull,
+        pull: PullCommand,
         changes: &mut ConfigUpdates,
     ) -> Result<Batch, Option<Duration>> {
         let session = self.shared.session().ok_or(Some(RETRY_DELAY))?;
@@ -413,10 +419,10 @@ impl QueueWorker {
 
     /// Returns messages to the queue unsent. Pauses the worker unless a new configuration is ready for it.
     async fn release_all(&self, mut batch: Batch) -> Option<Duration> {
-        let items = batch.messages.iter().map(|it| Settling {
-            job: it.message.job,
-            attempt: it.message.attempt,
-            end: release(Duration::ZERO, Order::Own),
+        let items = batch.messages.iter().map(|delivered| Settlement {
+            job: delivered.message.job,
+            attempt: delivered.message.attempt,
+            disposition: release_after(Duration::ZERO, QueuePosition::Default),
             response: None,
         });
         if !batch.messages.is_empty() {

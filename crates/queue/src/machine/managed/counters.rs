@@ -6,75 +6,79 @@ use trellis_types::{
 };
 
 use super::{
-    super::{Machine, due::Due},
-    memory::{Purpose, step_bytes},
+    super::{Machine, timers::Timers},
+    memory::{MemoryPurpose, time_bucket_bytes},
 };
 use crate::{
     Key, TubeId,
-    managed::{Rate, Span, Step, Totals},
+    managed::{Rate, Resolution, TimeBucket, Totals},
 };
 
 impl Machine {
     /// Counts something that happens to messages of a queue; nothing in a plain tube.
-    pub(in super::super) fn count(&mut self, tube: TubeId, add: impl FnOnce(&mut Totals)) {
+    pub(in super::super) fn update_totals(
+        &mut self,
+        tube: TubeId,
+        update: impl FnOnce(&mut Totals),
+    ) {
         if self.managed(tube).is_none() {
             return;
         }
-        self.touch(Key::Counters(tube));
-        self.turn_pages(tube);
+        self.mark_dirty(Key::Counters(tube));
+        self.roll_time_buckets(tube);
         if let Some(managed) = self.managed_mut(tube) {
             let before = managed.counters.totals;
-            add(&mut managed.counters.totals);
+            update(&mut managed.counters.totals);
             let added = managed.counters.totals.since(&before);
-            self.report.counted = self.report.counted.plus(&added);
+            self.report.totals = self.report.totals.plus(&added);
         }
     }
 
     /// Closes the steps of the past that are over. A quiet queue keeps its last one open.
-    fn turn_pages(&mut self, tube: TubeId) {
-        for span in Span::ALL {
-            let number = span.step_at(self.meta.now);
-            let is_over = self
+    fn roll_time_buckets(&mut self, tube: TubeId) {
+        for resolution in Resolution::ALL {
+            let number = resolution.bucket_at(self.meta.now);
+            let has_ended = self
                 .managed(tube)
-                .is_some_and(|managed| managed.past.of(span).now != number);
-            if !is_over {
+                .is_some_and(|managed| managed.stats.series(resolution).current_bucket != number);
+            if !has_ended {
                 // Longer steps end only together with shorter ones.
                 return;
             }
-            self.touch(Key::History(tube, span));
-            let may_grow = self.has_bytes(step_bytes(1), Purpose::Statistics);
+            self.mark_dirty(Key::TimeSeries(tube, resolution));
+            let may_grow = self.has_free_bytes(time_bucket_bytes(1), MemoryPurpose::Statistics);
             let Some(managed) = self.managed_mut(tube) else {
                 return;
             };
             let totals = managed.counters.totals;
-            let past = managed.past.of_mut(span);
-            let added = totals.since(&past.before);
-            let steps = past.past.len();
+            let series = managed.stats.series_mut(resolution);
+            let added = totals.since(&series.totals_at_start);
+            let previous_len = series.closed.len();
             if added != Totals::default() {
                 // The memory accounting assumes no spare capacity.
-                past.past.reserve_exact(1);
-                past.past.push(Step {
-                    number: past.now,
+                series.closed.reserve_exact(1);
+                series.closed.push(TimeBucket {
+                    number: series.current_bucket,
                     totals: added,
                 });
             }
-            past.now = number;
-            past.before = totals;
-            let first = number.saturating_sub(span.steps());
-            past.past.retain(|step| step.number >= first);
-            if !may_grow && past.past.len() > steps {
-                past.past.remove(0);
+            series.current_bucket = number;
+            series.totals_at_start = totals;
+            let oldest_kept = number.saturating_sub(resolution.buckets_kept());
+            series.closed.retain(|bucket| bucket.number >= oldest_kept);
+            if !may_grow && series.closed.len() > previous_len {
+                series.closed.remove(0);
             }
-            past.past.shrink_to_fit();
-            let size = step_bytes(past.past.len());
-            self.resize(step_bytes(steps), size);
+            series.closed.shrink_to_fit();
+            let size = time_bucket_bytes(series.closed.len());
+            self.account_memory(time_bucket_bytes(previous_len), size);
         }
     }
 
     /// The next order number of a queue: behind all that are there.
     pub(super) fn next_order(&mut self, tube: TubeId) -> u64 {
         let next_job = self.meta.next_job;
-        self.touch(Key::Counters(tube));
+        self.mark_dirty(Key::Counters(tube));
         let Some(managed) = self.managed_mut(tube) else {
             return next_job;
         };
@@ -88,12 +92,14 @@ impl Machine {
         let Some(managed) = self.managed(tube) else {
             return 0;
         };
-        let today = managed.past.of(Span::Day);
-        if today.now < Span::Day.step_at(now) {
+        let days = managed.stats.series(Resolution::Day);
+        if days.current_bucket < Resolution::Day.bucket_at(now) {
             return 0;
         }
         let totals = managed.counters.totals;
-        totals.operations.saturating_sub(today.before.operations)
+        totals
+            .operations
+            .saturating_sub(days.totals_at_start.operations)
     }
 
     /// A message starts: it takes a token. An empty bucket stays empty for a while, so that a quick
@@ -102,87 +108,96 @@ impl Machine {
         let now = self.meta.now;
         let Some(rate) = self
             .managed(tube)
-            .and_then(|managed| managed.queue.policy.rate)
+            .and_then(|managed| managed.config.policy.rate)
         else {
             return;
         };
-        self.touch(Key::Counters(tube));
+        self.mark_dirty(Key::Counters(tube));
         let Some(managed) = self.managed_mut(tube) else {
             return;
         };
-        let bucket = &mut managed.counters.bucket;
-        let present = now.0.saturating_mul(1_000);
-        bucket.full_at = bucket.full_at.max(present).saturating_add(token_us(rate));
-        let room = token_us(rate).saturating_mul(u64::from(rate.burst.max(1)).saturating_sub(1));
-        let has_tokens = bucket.full_at <= present.saturating_add(room);
+        let bucket = &mut managed.counters.token_bucket;
+        let now_us = now.0.saturating_mul(1_000);
+        bucket.full_at_us = bucket
+            .full_at_us
+            .max(now_us)
+            .saturating_add(token_interval_us(rate));
+        let burst_us =
+            token_interval_us(rate).saturating_mul(u64::from(rate.burst.max(1)).saturating_sub(1));
+        let has_tokens = bucket.full_at_us <= now_us.saturating_add(burst_us);
         if bucket.empty_until != Timestamp(0) || has_tokens || planted(Bug::BucketNeverEmpty) {
             return;
         }
-        let next = bucket.full_at.saturating_sub(room).div_ceil(1_000);
-        let until = Timestamp(next).max(now.after_ms(limits::REFILL_MS_MIN));
+        let next_token_ms = bucket.full_at_us.saturating_sub(burst_us).div_ceil(1_000);
+        let until = Timestamp(next_token_ms).max(now.after_ms(limits::REFILL_MS_MIN));
         bucket.empty_until = until;
-        self.due.refills.insert((until, tube));
+        self.timers.refills.insert((until, tube));
     }
 
     /// The bucket has tokens again.
-    pub(in super::super) fn refill(&mut self, tube: TubeId) {
-        self.touch(Key::Counters(tube));
-        self.empty_bucket_event(tube);
+    pub(in super::super) fn end_rate_limit_wait(&mut self, tube: TubeId) {
+        self.mark_dirty(Key::Counters(tube));
+        self.cancel_refill_timer(tube);
         if let Some(managed) = self.managed_mut(tube) {
-            managed.counters.bucket.empty_until = Timestamp(0);
+            managed.counters.token_bucket.empty_until = Timestamp(0);
         }
-        self.freed.insert(tube);
+        self.queues_to_dispatch.insert(tube);
     }
 
     /// A changed rate begins with a full bucket.
-    pub(super) fn fill_bucket(&mut self, tube: TubeId) {
-        let is_fresh = self
+    pub(super) fn reset_token_bucket(&mut self, tube: TubeId) {
+        let is_unused = self
             .managed(tube)
-            .is_none_or(|managed| managed.counters.bucket.full_at == 0);
-        if is_fresh {
+            .is_none_or(|managed| managed.counters.token_bucket.full_at_us == 0);
+        if is_unused {
             return;
         }
-        self.refill(tube);
+        self.end_rate_limit_wait(tube);
         if let Some(managed) = self.managed_mut(tube) {
-            managed.counters.bucket.full_at = 0;
+            managed.counters.token_bucket.full_at_us = 0;
         }
     }
 
     /// Takes away the event that would fill the bucket.
-    pub(super) fn empty_bucket_event(&mut self, tube: TubeId) {
+    pub(super) fn cancel_refill_timer(&mut self, tube: TubeId) {
         let until = self
             .managed(tube)
-            .map(|managed| managed.counters.bucket.empty_until);
+            .map(|managed| managed.counters.token_bucket.empty_until);
         if let Some(until) = until {
-            self.due.refills.remove(&(until, tube));
+            self.timers.refills.remove(&(until, tube));
         }
     }
 }
 
 /// Microseconds that one token takes to come back.
-fn token_us(rate: Rate) -> u64 {
+fn token_interval_us(rate: Rate) -> u64 {
     rate.per
         .as_ms()
         .saturating_mul(1_000)
-        .checked_div(u64::from(rate.starts))
+        .checked_div(u64::from(rate.deliveries))
         .unwrap_or(u64::MAX)
         .max(1)
 }
 
-impl Due {
+impl Timers {
     /// Notes again what a loaded queue has to do by itself.
-    pub(super) fn of_queue(&mut self, tube: TubeId, refill: Timestamp, retain: Timestamp) {
-        if refill != Timestamp(0) {
-            self.refills.insert((refill, tube));
+    pub(super) fn restore_queue_timers(
+        &mut self,
+        tube: TubeId,
+        refill_at: Timestamp,
+        retention_check_at: Timestamp,
+    ) {
+        if refill_at != Timestamp(0) {
+            self.refills.insert((refill_at, tube));
         }
-        if retain != Timestamp(0) {
-            self.retains.insert((retain, tube));
+        if retention_check_at != Timestamp(0) {
+            self.retention_checks.insert((retention_check_at, tube));
         }
     }
 }
 
 /// What a body of that length counts as.
-pub(super) fn operations(body_bytes: u32) -> u64 {
+pub(super) fn metered_operations(body_bytes: u32) -> u64 {
     u64::from(body_bytes)
         .div_ceil(limits::OPERATION_BYTES)
         .max(1)

@@ -4,30 +4,30 @@ use std::collections::BTreeMap;
 
 use trellis_types::{JobId, TubeName};
 
-use super::{super::Machine, Cursor, Messages};
+use super::{super::Machine, MessageCursor, MessageViewPage};
 use crate::{
     TubeId,
-    managed::{DeadLetterCounts, Death, MessageView},
+    managed::{DeadLetterCounts, DeadLetterInfo, MessageView},
 };
 
 /// The source of an imported dead letter, which is known by name only. Tubes are numbered from 1.
-pub(super) const BY_NAME: TubeId = TubeId(0);
+pub(super) const SOURCE_BY_NAME: TubeId = TubeId(0);
 
 /// Marks a dead letter that is in its source queue. An `Option` would cost eight more bytes for each.
 const AT_SOURCE: TubeId = TubeId(0);
 
 /// An index of dead letters. It is up to date only between entries, so `apply` must not read it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in super::super) struct DeadLetters {
+pub(in super::super) struct DeadLetterIndex {
     /// By the name of their source queue, in order of arrival, each with the queue that holds it, or [`AT_SOURCE`].
     by_source: BTreeMap<TubeName, BTreeMap<(u64, JobId), TubeId>>,
     /// The number that other queues hold, by [`Death::queue`] and [`Death::tube`].
-    elsewhere: BTreeMap<(TubeName, TubeId), u64>,
+    moved_by_source: BTreeMap<(TubeName, TubeId), u64>,
     /// The same, by the queue that holds them.
-    hosted: BTreeMap<TubeId, u64>,
+    moved_by_host: BTreeMap<TubeId, u64>,
 }
 
-fn adjust<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
+fn adjust_count<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
     let count = counts.remove(&key).unwrap_or_default();
     let count = count.saturating_add_signed(if is_added { 1 } else { -1 });
     if count > 0 {
@@ -39,41 +39,45 @@ impl Machine {
     /// Adds a message to the index, or removes it, if it is a dead letter.
     pub(in super::super) fn index_dead_letter(&mut self, job: JobId, present: bool) {
         let attributes = self.attributes.get(&job);
-        let Some((death, arrival)) = attributes.and_then(|it| it.death.as_ref().zip(it.arrival))
+        let Some((dead_letter, arrival)) =
+            attributes.and_then(|entry| entry.dead_letter.as_ref().zip(entry.arrival))
         else {
             return;
         };
         let index = &mut self.dead_letters;
-        let of_source = index.by_source.entry(death.queue.clone()).or_default();
+        let entries = index
+            .by_source
+            .entry(dead_letter.queue.clone())
+            .or_default();
         let host = if present {
             let is_source = |id: TubeId| {
                 self.tubes
                     .get(id)
-                    .is_some_and(|tube| tube.name == death.queue)
+                    .is_some_and(|tube| tube.name == dead_letter.queue)
             };
             let host = self
                 .jobs
                 .get(job)
                 .map(|job| job.tube)
                 .filter(|id| !is_source(*id));
-            of_source.insert((arrival.sequence, job), host.unwrap_or(AT_SOURCE));
+            entries.insert((arrival.sequence, job), host.unwrap_or(AT_SOURCE));
             host
         } else {
             // The message may have moved already.
-            of_source
+            entries
                 .remove(&(arrival.sequence, job))
                 .filter(|host| *host != AT_SOURCE)
         };
-        if of_source.is_empty() {
-            index.by_source.remove(&death.queue);
+        if entries.is_empty() {
+            index.by_source.remove(&dead_letter.queue);
         }
         if let Some(host) = host {
-            adjust(
-                &mut index.elsewhere,
-                (death.queue.clone(), death.tube),
+            adjust_count(
+                &mut index.moved_by_source,
+                (dead_letter.queue.clone(), dead_letter.tube),
                 present,
             );
-            adjust(&mut index.hosted, host, present);
+            adjust_count(&mut index.moved_by_host, host, present);
         }
     }
 
@@ -83,15 +87,15 @@ impl Machine {
             return DeadLetterCounts::default();
         };
         let index = &self.dead_letters;
-        let from = |source| {
+        let count_from = |source| {
             index
-                .elsewhere
+                .moved_by_source
                 .get(&(name.clone(), source))
                 .copied()
                 .unwrap_or_default()
         };
         DeadLetterCounts {
-            elsewhere: from(id).saturating_add(from(BY_NAME)),
+            elsewhere: count_from(id).saturating_add(count_from(SOURCE_BY_NAME)),
             ready: self.ready_dead_letters_in(id),
         }
     }
@@ -100,7 +104,7 @@ impl Machine {
     pub fn ready_dead_letters(&self) -> u64 {
         let counts = self
             .dead_letters
-            .hosted
+            .moved_by_host
             .keys()
             .map(|id| self.ready_dead_letters_in(*id));
         counts.fold(0, u64::saturating_add)
@@ -108,17 +112,21 @@ impl Machine {
 
     /// The index does not follow changes of state, so every message that is not ready is taken for a dead letter.
     fn ready_dead_letters_in(&self, id: TubeId) -> u64 {
-        let hosted = self.dead_letters.hosted.get(&id).zip(self.tubes.get(id));
+        let hosted = self
+            .dead_letters
+            .moved_by_host
+            .get(&id)
+            .zip(self.tubes.get(id));
         hosted.map_or(0, |(hosted, tube)| {
-            hosted.saturating_sub(tube.jobs().saturating_sub(tube.ready_jobs()))
+            hosted.saturating_sub(tube.job_count().saturating_sub(tube.ready_count()))
         })
     }
 
     /// The queue in which a message died. It may have been deleted since.
-    pub(super) fn died_in(&self, job: JobId) -> Option<TubeId> {
-        let Death { queue, tube, .. } = self.attributes.get(&job)?.death.as_ref()?;
+    pub(super) fn dead_letter_source(&self, job: JobId) -> Option<TubeId> {
+        let DeadLetterInfo { queue, tube, .. } = self.attributes.get(&job)?.dead_letter.as_ref()?;
         match *tube {
-            BY_NAME => Some(self.queue_named(queue).unwrap_or(BY_NAME)),
+            SOURCE_BY_NAME => Some(self.queue_named(queue).unwrap_or(SOURCE_BY_NAME)),
             tube => Some(tube),
         }
     }
@@ -128,29 +136,30 @@ impl Machine {
     pub fn dead_letters(
         &self,
         name: &TubeName,
-        cursor: Option<Cursor>,
+        cursor: Option<MessageCursor>,
         limit: usize,
-        examine: usize,
-        wanted: impl Fn(&MessageView) -> bool,
-    ) -> Option<Messages> {
+        examine_max: usize,
+        filter: impl Fn(&MessageView) -> bool,
+    ) -> Option<MessageViewPage> {
         let source = self.queue_named(name)?;
         // A cursor from a node of the previous release names a place in another order.
         let from = cursor
-            .filter(|it| it.lane == 0 && it.first == 0)
+            .filter(|given| given.message_group == 0 && given.primary == 0)
             .unwrap_or_default();
-        let all = self.dead_letters.by_source.get(name).into_iter();
-        let list = all.flat_map(|all| all.range((from.second, JobId(from.job))..));
-        let list = list.map(|(&(second, job), _)| {
-            let cursor = Cursor {
-                second,
+        let by_arrival = self.dead_letters.by_source.get(name).into_iter();
+        let entries =
+            by_arrival.flat_map(|by_arrival| by_arrival.range((from.secondary, JobId(from.job))..));
+        let entries = entries.map(|(&(secondary, job), _)| {
+            let cursor = MessageCursor {
+                secondary,
                 job: job.0,
-                ..Cursor::default()
+                ..MessageCursor::default()
             };
-            let is_listed = self.died_in(job) == Some(source)
+            let is_listed = self.dead_letter_source(job) == Some(source)
                 && self.queue_of(job) != Some(source)
-                && !self.holds.contains_key(&job);
+                && !self.reservations.contains_key(&job);
             (cursor, is_listed.then_some(job))
         });
-        Some(self.collect(list, limit, examine, wanted))
+        Some(self.collect_page(entries, limit, examine_max, filter))
     }
 }

@@ -1,46 +1,52 @@
 //! Deleting a queue. Everything that can refuse it is checked first. Its messages then go as due events, a
 //! bounded number with each entry, so the deletion depends on no particular node.
 
-use super::{super::Machine, Departure};
+use super::{super::Machine, RemovalReason};
 use crate::{
-    Answer, Event, Key, Outcome, TubeId,
-    managed::{DropQueue, Refusal, Span, Told},
+    CommandReply, Event, Key, Outcome, TubeId,
+    managed::{DropQueue, ManagedReply, QueueError, Resolution},
 };
 
 impl Machine {
     /// Makes a queue a plain tube again, which ends if nothing else keeps it.
-    pub(in super::super) fn drop_queue(&mut self, drop: &DropQueue, out: &mut Outcome) -> Told {
-        let tube = self.names.get(&drop.tube).copied();
+    pub(in super::super) fn drop_queue(
+        &mut self,
+        command: &DropQueue,
+        out: &mut Outcome,
+    ) -> ManagedReply {
+        let tube = self.tube_ids.get(&command.tube).copied();
         let Some((tube, managed)) = tube.and_then(|tube| Some((tube, self.managed(tube)?))) else {
-            return Told::Refused(Refusal::NoQueue);
+            return ManagedReply::Refused(QueueError::NoQueue);
         };
-        let version = managed.queue.version;
-        if drop.version.is_some_and(|expected| expected != version) {
-            return Told::Refused(Refusal::Conflict(version));
+        let version = managed.config.version;
+        if command.version.is_some_and(|expected| expected != version) {
+            return ManagedReply::Refused(QueueError::Conflict(version));
         }
         let arrivals = managed.counters.totals.arrivals();
         let may_purge = self.at_level_3()
-            && drop
-                .purge
-                .is_some_and(|purge| purge.arrivals.is_none_or(|seen| seen == arrivals));
+            && command.purge.is_some_and(|purge| {
+                purge
+                    .arrivals
+                    .is_none_or(|expected_arrivals| expected_arrivals == arrivals)
+            });
         let has_messages = self.tubes.get(tube).is_some_and(|tube| tube.has_jobs());
         if has_messages && !may_purge {
-            return Told::Refused(Refusal::NotEmpty);
+            return ManagedReply::Refused(QueueError::NotEmpty);
         }
-        if managed.feeders > 0 {
-            return Told::Refused(Refusal::InUse);
+        if managed.dead_letter_sources > 0 {
+            return ManagedReply::Refused(QueueError::InUse);
         }
         if has_messages {
-            self.touch(Key::Queue(tube));
+            self.mark_dirty(Key::Queue(tube));
             if let Some(managed) = self.managed_mut(tube) {
-                managed.queue.deleting = true;
-                managed.queue.policy.closed = true;
+                managed.config.deleting = true;
+                managed.config.policy.closed = true;
             }
-            self.set_look(tube, self.meta.now.after_ms(1));
+            self.set_retention_check(tube, self.meta.now.after_ms(1));
         } else {
             self.remove_queue(tube, out);
         }
-        Told::Dropped
+        ManagedReply::QueueDropped
     }
 
     /// Deletes one waiting message or, after the last, those in flight and the queue itself.
@@ -51,19 +57,19 @@ impl Machine {
                 .or_else(|| self.peek_buried(&tube.name))
         });
         if let Some(job) = waiting {
-            self.depart(job, Departure::Deleted);
+            self.remove_message(job, RemovalReason::Deleted);
             // Moving with the time lets other due events run between the portions.
-            self.set_look(tube, self.meta.now);
+            self.set_retention_check(tube, self.meta.now);
             return;
         }
-        let held = self.holds.keys().copied();
-        let held: Vec<_> = held
+        let in_flight = self.reservations.keys().copied();
+        let in_flight: Vec<_> = in_flight
             .filter(|job| self.queue_of(*job) == Some(tube))
             .collect();
-        for job in held {
-            self.depart(job, Departure::Deleted);
+        for job in in_flight {
+            self.remove_message(job, RemovalReason::Deleted);
         }
-        self.show_lanes();
+        self.refresh_heads();
         self.remove_queue(tube, out);
     }
 
@@ -71,34 +77,34 @@ impl Machine {
         let Some(name) = self.tubes.get(tube).map(|tube| tube.name.clone()) else {
             return;
         };
-        let dead_letters = self
+        let dead_letter_queue = self
             .managed(tube)
-            .and_then(|managed| managed.queue.policy.dead_letter_queue.clone());
-        self.count_feeder(dead_letters.as_ref(), false);
-        self.empty_bucket_event(tube);
-        self.forget_age(tube);
-        self.clear_archive(tube);
-        self.touch(Key::Queue(tube));
-        self.touch(Key::Counters(tube));
-        for span in Span::ALL {
-            self.touch(Key::History(tube, span));
+            .and_then(|managed| managed.config.policy.dead_letter_queue.clone());
+        self.update_dead_letter_sources(dead_letter_queue.as_ref(), false);
+        self.cancel_refill_timer(tube);
+        self.cancel_retention_check(tube);
+        self.clear_history(tube);
+        self.mark_dirty(Key::Queue(tube));
+        self.mark_dirty(Key::Counters(tube));
+        for resolution in Resolution::ALL {
+            self.mark_dirty(Key::TimeSeries(tube, resolution));
         }
-        self.resize(
+        self.account_memory(
             self.managed(tube).map_or(0, super::memory::managed_bytes),
             0,
         );
         if let Some(tube) = self.tubes.get_mut(tube) {
             tube.managed = None;
         }
-        self.noted.remove(&tube);
+        self.queues_with_consumers.remove(&tube);
         self.counts.queues = self.counts.queues.saturating_sub(1);
-        for session in self.pulls_of(&name) {
-            self.unpark(session);
-            out.events.push(Event::Deferred {
+        for session in self.blocked_pulls(&name) {
+            self.unblock(session);
+            out.events.push(Event::DeferredReply {
                 session,
-                answer: Answer::Told(Box::new(Told::Refused(Refusal::NoQueue))),
+                reply: CommandReply::Managed(Box::new(ManagedReply::Refused(QueueError::NoQueue))),
             });
         }
-        self.reap_tube(tube);
+        self.remove_tube_if_unused(tube);
     }
 }

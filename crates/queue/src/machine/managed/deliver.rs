@@ -2,17 +2,20 @@
 
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName, limits};
 
-use super::memory::Purpose;
+use super::memory::MemoryPurpose;
 use super::{
     super::{
         Machine,
-        jobs::{Place, Standing},
+        jobs::{PackedState, ReadyKey},
     },
-    counters::operations,
+    counters::metered_operations,
 };
 use crate::{
-    Answer, Outcome, TubeId, Verdict,
-    managed::{DedupMode, LaneId, Memo, Pull, PullTerms, Pulled, Refusal, Remembered, Told},
+    CommandReply, CommandStatus, Outcome, TubeId,
+    managed::{
+        DedupItem, DedupMode, DedupRecord, ManagedReply, MessageGroupId, PullCommand, PullOptions,
+        PulledMessage, QueueError,
+    },
 };
 
 /// How long a pull is remembered by its name when its last lease is over, in milliseconds. Below level 4 only.
@@ -25,77 +28,80 @@ impl Machine {
     pub(in super::super) fn pull(
         &mut self,
         session: SessionId,
-        pull: &Pull,
+        pull: &PullCommand,
         out: &mut Outcome,
-    ) -> Verdict {
-        let told = |told| Verdict::Answer(Answer::Told(Box::new(told)));
+    ) -> CommandStatus {
+        let reply = |reply| CommandStatus::Reply(CommandReply::Managed(Box::new(reply)));
         let Some(tube) = self.queue_named(&pull.tube) else {
-            return told(Told::Refused(Refusal::NoQueue));
+            return reply(ManagedReply::Refused(QueueError::NoQueue));
         };
-        if let Some(job) = pull.only.filter(|_| self.at_level_3()) {
-            let pulled = self.pull_out_of_turn(tube, job, session, pull);
-            return told(Told::Pulled(pulled.into_iter().collect()));
+        if let Some(job) = pull.only_message.filter(|_| self.at_level_3()) {
+            let pulled = self.pull_by_id(tube, job, session, pull);
+            return reply(ManagedReply::Pulled(pulled.into_iter().collect()));
         }
-        self.forget_ended(2);
-        let mut name = pull.request.map(|request| self.request_name(tube, request));
-        if let Some((key, fingerprint)) = name {
-            match self.memo(key).cloned() {
-                Some(memo) if memo.fingerprint != fingerprint => {
-                    return told(Told::Refused(Refusal::KeyReused));
+        self.remove_expired_dedup(2);
+        let mut dedup_key = pull
+            .idempotency_key
+            .map(|request| self.request_dedup_key(tube, request));
+        if let Some((hash, fingerprint)) = dedup_key {
+            match self.dedup_record(hash).cloned() {
+                Some(record) if record.fingerprint != fingerprint => {
+                    return reply(ManagedReply::Refused(QueueError::KeyReused));
                 }
-                Some(Memo {
-                    waits: Some(first), ..
-                }) => self.end_wait(first, Answer::TimedOut, out),
-                Some(memo) => return told(Told::Pulled(self.still_leased(&memo))),
-                None if self.has_memory(1, limits::JOB_MEMORY_BYTES, Purpose::Delivery) => {}
+                Some(DedupRecord {
+                    waiter: Some(earlier_session),
+                    ..
+                }) => self.finish_blocked_reserve(earlier_session, CommandReply::TimedOut, out),
+                Some(record) => return reply(ManagedReply::Pulled(self.replay_leases(&record))),
+                None if self.has_memory(1, limits::JOB_MEMORY_BYTES, MemoryPurpose::Delivery) => {}
                 // Only pulls free memory, so this one is served without a record.
-                None if self.at_level_3() => name = None,
-                None => return told(Told::Refused(Refusal::MemoryFull)),
+                None if self.at_level_3() => dedup_key = None,
+                None => return reply(ManagedReply::Refused(QueueError::MemoryFull)),
             }
         }
-        let terms = PullTerms {
-            max: pull.max.max(1),
+        let options = PullOptions {
+            messages_max: pull.messages_max.max(1),
             bytes_max: pull.bytes_max,
             timeout: pull.timeout,
             lease: pull.lease,
-            runs: pull.runs && self.at_level_3(),
-            memo: name.map(|(name, _)| name),
-            fingerprint: name.map_or(0, |(_, fingerprint)| fingerprint),
+            consecutive: pull.consecutive && self.at_level_3(),
+            dedup_key: dedup_key.map(|(dedup_key, _)| dedup_key),
+            fingerprint: dedup_key.map_or(0, |(_, fingerprint)| fingerprint),
             worker: pull.worker.clone().filter(|_| self.at_level_3()),
         };
-        let polls = pull.wait == Some(Seconds(0));
+        let is_poll = pull.wait == Some(Seconds(0));
         let suspended = self
-            .origins
-            .get(&session.origin)
-            .is_none_or(|live| live.suspended);
-        if polls || !suspended {
-            let pulled = self.deliver(tube, session, &terms);
-            if polls || !pulled.is_empty() {
-                return told(Told::Pulled(pulled));
+            .incarnations
+            .get(&session.incarnation)
+            .is_none_or(|state| state.suspended);
+        if is_poll || !suspended {
+            let pulled = self.deliver(tube, session, &options);
+            if is_poll || !pulled.is_empty() {
+                return reply(ManagedReply::Pulled(pulled));
             }
         }
         let until = pull.wait.map(|wait| self.meta.now.after(wait));
-        self.park_pull(session, &pull.tube, until, terms);
-        Verdict::Parked
+        self.block_pull(session, &pull.tube, until, options);
+        CommandStatus::Blocked
     }
 
-    fn pull_out_of_turn(
+    fn pull_by_id(
         &mut self,
         tube: TubeId,
         id: JobId,
         session: SessionId,
-        pull: &Pull,
-    ) -> Option<Pulled> {
+        pull: &PullCommand,
+    ) -> Option<PulledMessage> {
         self.next_to_deliver(self.tubes.get(tube)?)?;
         let job = self
             .jobs
             .get(id)
-            .filter(|job| job.tube == tube && self.is_candidate(id))?;
+            .filter(|job| job.tube == tube && self.is_eligible(id))?;
         let body_bytes = job.body_bytes;
         let timeout = pull.timeout.unwrap_or_else(|| self.pull_timeout(job));
-        let attempt = self.hold_for(id, holder(pull.lease, session), timeout)?;
-        self.name_holder(id, pull.worker.as_ref());
-        Some(Pulled {
+        let attempt = self.start_reservation_for(id, holder_for(pull.lease, session), timeout)?;
+        self.set_pull_worker(id, pull.worker.as_ref());
+        Some(PulledMessage {
             job: id,
             attempt,
             body_bytes,
@@ -104,77 +110,83 @@ impl Machine {
     }
 
     /// Whether a message is ready and its key allows it to start.
-    pub fn is_candidate(&self, id: JobId) -> bool {
+    pub fn is_eligible(&self, id: JobId) -> bool {
         let is_fifo = self.queue_of(id).is_some_and(|tube| self.is_fifo(tube));
-        let may_start = |lane| {
-            self.first_of(lane)
+        let may_start = |message_group| {
+            self.eligible_head(message_group)
                 .is_some_and(|first| first.job == id || !is_fifo)
         };
         self.jobs
             .get(id)
-            .is_some_and(|job| job.standing == Standing::Ready)
-            && self.lane_of(id).is_none_or(may_start)
+            .is_some_and(|job| job.state == PackedState::Ready)
+            && self.message_group_of(id).is_none_or(may_start)
     }
 
     /// The ready messages of a queue that need not wait for an earlier one, each with its deliveries so far. The
     /// first message of a key may appear twice.
-    pub fn candidates(&self, name: &TubeName) -> impl DoubleEndedIterator<Item = (JobId, u32)> {
-        let tube = self.tube_named(name);
-        let shown = tube.into_iter().flat_map(|tube| &tube.ready);
+    pub fn delivery_candidates(
+        &self,
+        name: &TubeName,
+    ) -> impl DoubleEndedIterator<Item = (JobId, u32)> {
+        let tube = self.tube_by_name(name);
+        let ready_set = tube.into_iter().flat_map(|tube| &tube.ready);
         let managed = tube.and_then(|tube| tube.managed.as_ref());
-        let behind =
+        let keyed =
             managed
                 .into_iter()
-                .flat_map(|managed| match managed.queue.policy.per_key.ordered {
-                    true => managed.keyed.range(..(LaneId(1), Place::FIRST)),
-                    false => managed.keyed.range(..),
+                .flat_map(|managed| match managed.config.policy.per_key.ordered {
+                    true => managed
+                        .keyed_ready
+                        .range(..(MessageGroupId(1), ReadyKey::FIRST)),
+                    false => managed.keyed_ready.range(..),
                 });
-        let all = shown.chain(behind.map(|(_, place)| place));
-        all.filter_map(|place| Some((place.job, self.jobs.get(place.job)?.reserves)))
+        let all = ready_set.chain(keyed.map(|(_, ready_key)| ready_key));
+        all.filter_map(|ready_key| Some((ready_key.job, self.jobs.get(ready_key.job)?.reserves)))
     }
 
     /// Those of a served request's leases that still run.
-    fn still_leased(&self, memo: &Memo) -> Vec<Pulled> {
-        let runs = |remembered: &&Remembered| {
-            self.holds.contains_key(&remembered.job)
+    fn replay_leases(&self, record: &DedupRecord) -> Vec<PulledMessage> {
+        let is_active = |item: &&DedupItem| {
+            self.reservations.contains_key(&item.job)
                 && self
                     .jobs
-                    .get(remembered.job)
-                    .is_some_and(|job| job.reserves == remembered.attempt)
+                    .get(item.job)
+                    .is_some_and(|job| job.reserves == item.attempt)
         };
-        memo.messages
+        record
+            .messages
             .iter()
-            .filter(runs)
-            .filter_map(|remembered| {
-                Some(Pulled {
-                    job: remembered.job,
-                    attempt: remembered.attempt,
-                    body_bytes: self.jobs.get(remembered.job)?.body_bytes,
+            .filter(is_active)
+            .filter_map(|item| {
+                Some(PulledMessage {
+                    job: item.job,
+                    attempt: item.attempt,
+                    body_bytes: self.jobs.get(item.job)?.body_bytes,
                     replayed: true,
                 })
             })
             .collect()
     }
 
-    fn park_pull(
+    fn block_pull(
         &mut self,
         session: SessionId,
         tube: &TubeName,
         until: Option<Timestamp>,
-        terms: PullTerms,
+        options: PullOptions,
     ) {
-        if let Some(name) = terms.memo {
-            self.remember(
-                name,
-                Memo {
-                    fingerprint: terms.fingerprint,
-                    until: Timestamp(u64::MAX),
+        if let Some(hash) = options.dedup_key {
+            self.insert_dedup(
+                hash,
+                DedupRecord {
+                    fingerprint: options.fingerprint,
+                    expires_at: Timestamp(u64::MAX),
                     messages: Vec::new(),
-                    waits: Some(session),
+                    waiter: Some(session),
                 },
             );
         }
-        self.park(session, std::slice::from_ref(tube), until, Some(terms));
+        self.block(session, std::slice::from_ref(tube), until, Some(options));
     }
 
     /// Hands out ready messages of a queue, best first, as many as were asked for. Beyond the first of
@@ -184,15 +196,15 @@ impl Machine {
         &mut self,
         tube: TubeId,
         session: SessionId,
-        terms: &PullTerms,
-    ) -> Vec<Pulled> {
-        let holder = holder(terms.lease, session);
-        let mut pulled: Vec<Pulled> = Vec::new();
+        options: &PullOptions,
+    ) -> Vec<PulledMessage> {
+        let holder = holder_for(options.lease, session);
+        let mut pulled: Vec<PulledMessage> = Vec::new();
         let mut bytes = 0_u64;
-        while pulled.len() < usize::try_from(terms.max).unwrap_or(usize::MAX) {
-            self.show_lanes();
-            let previous = pulled.last().filter(|_| terms.runs);
-            let next = previous.and_then(|it| self.next_of_run(tube, it.job));
+        while pulled.len() < usize::try_from(options.messages_max).unwrap_or(usize::MAX) {
+            self.refresh_heads();
+            let previous = pulled.last().filter(|_| options.consecutive);
+            let next = previous.and_then(|message| self.next_consecutive(tube, message.job));
             let Some(id) = next.or_else(|| Some(self.next_to_deliver(self.tubes.get(tube)?)?.job))
             else {
                 break;
@@ -206,93 +218,102 @@ impl Machine {
             };
             bytes = bytes.saturating_add(u64::from(body_bytes));
             if !pulled.is_empty() {
-                if bytes > terms.bytes_max || self.pulled >= limits::PULLED_PER_ENTRY_MAX {
+                if bytes > options.bytes_max || self.extra_pulled >= limits::PULLED_PER_ENTRY_MAX {
                     break;
                 }
-                self.pulled = self.pulled.saturating_add(1);
+                self.extra_pulled = self.extra_pulled.saturating_add(1);
             }
-            let ttr = terms.timeout.unwrap_or(ttr);
-            let Some(attempt) = self.hold_for(id, holder, ttr) else {
+            let ttr = options.timeout.unwrap_or(ttr);
+            let Some(attempt) = self.start_reservation_for(id, holder, ttr) else {
                 break;
             };
-            self.name_holder(id, terms.worker.as_ref());
-            pulled.push(Pulled {
+            self.set_pull_worker(id, options.worker.as_ref());
+            pulled.push(PulledMessage {
                 job: id,
                 attempt,
                 body_bytes,
                 replayed: false,
             });
         }
-        if let Some(name) = terms.memo
+        if let Some(hash) = options.dedup_key
             && !pulled.is_empty()
         {
-            self.remember_leases(name, terms.fingerprint, &pulled);
+            self.insert_pull_dedup(hash, options.fingerprint, &pulled);
         }
         pulled
     }
 
-    fn remember_leases(&mut self, name: [u64; 2], fingerprint: u64, pulled: &[Pulled]) {
-        let last = pulled
+    fn insert_pull_dedup(&mut self, hash: [u64; 2], fingerprint: u64, pulled: &[PulledMessage]) {
+        let last_deadline = pulled
             .iter()
-            .filter_map(|pulled| self.holds.get(&pulled.job))
-            .map(|hold| hold.deadline)
+            .filter_map(|pulled| self.reservations.get(&pulled.job))
+            .map(|reservation| reservation.deadline)
             .max()
             .unwrap_or(self.meta.now);
         let messages = (0_u32..)
             .zip(pulled)
-            .map(|(place, pulled)| Remembered {
-                place,
+            .map(|(index, pulled)| DedupItem {
+                index,
                 job: pulled.job,
                 attempt: pulled.attempt,
                 duplicate: false,
             })
             .collect();
-        self.remember(
-            name,
-            Memo {
+        self.insert_dedup(
+            hash,
+            DedupRecord {
                 fingerprint,
-                until: match self.at_level_4() {
+                expires_at: match self.at_level_4() {
                     true => self.meta.now.after_ms(limits::IDEMPOTENCY_WINDOW_MS),
-                    false => last.after_ms(REPLAY_MS),
+                    false => last_deadline.after_ms(REPLAY_MS),
                 },
                 messages,
-                waits: None,
+                waiter: None,
             },
         );
     }
 
     /// A delivery of a message begins.
-    pub(in super::super) fn started(&mut self, job: JobId, tube: TubeId, body_bytes: u32) {
+    pub(in super::super) fn on_delivery_started(
+        &mut self,
+        job: JobId,
+        tube: TubeId,
+        body_bytes: u32,
+    ) {
         if self.managed(tube).is_none() {
             return;
         }
-        self.count(tube, |totals| {
+        self.update_totals(tube, |totals| {
             totals.delivered = totals.delivered.saturating_add(1);
-            totals.operations = totals.operations.saturating_add(operations(body_bytes));
+            totals.operations = totals
+                .operations
+                .saturating_add(metered_operations(body_bytes));
         });
         self.take_token(tube);
-        self.record_wait(job, tube);
+        self.record_wait_time(job, tube);
         let until_started = self
             .attributes
             .get(&job)
             .and_then(|attributes| attributes.dedup)
             .is_some_and(|(_, mode)| mode == DedupMode::UntilStarted);
         if until_started {
-            self.forget_dedup(job);
+            self.release_dedup(job);
         }
     }
 
     /// Sessions that wait for messages of this queue with a pull.
-    pub(super) fn pulls_of(&self, name: &TubeName) -> Vec<SessionId> {
-        self.origins
+    pub(super) fn blocked_pulls(&self, name: &TubeName) -> Vec<SessionId> {
+        self.incarnations
             .iter()
-            .filter_map(|(origin, live)| Some((origin, live, live.lines.get(name)?)))
-            .flat_map(|(origin, live, line)| {
-                line.values().filter_map(|connection| {
-                    let wait = live.sessions.get(connection)?.wait.as_ref()?;
+            .filter_map(|(incarnation, state)| {
+                Some((incarnation, state, state.wait_queues.get(name)?))
+            })
+            .flat_map(|(incarnation, state, wait_queue)| {
+                wait_queue.values().filter_map(|connection| {
+                    let wait = state.sessions.get(connection)?.blocked_reserve.as_ref()?;
                     wait.pull.as_ref()?;
                     Some(SessionId {
-                        origin: *origin,
+                        incarnation: *incarnation,
                         connection: *connection,
                     })
                 })
@@ -302,7 +323,7 @@ impl Machine {
 }
 
 /// A lease belongs to no session.
-fn holder(lease: bool, session: SessionId) -> SessionId {
+fn holder_for(lease: bool, session: SessionId) -> SessionId {
     match lease {
         true => SessionId::default(),
         false => session,

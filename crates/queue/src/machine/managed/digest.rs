@@ -3,12 +3,13 @@
 
 use trellis_types::TubeName;
 
-use super::super::digest::Hash;
+use super::super::digest::RowHasher;
 use crate::{
     Row,
     managed::{
-        Attributes, Counters, DedupMode, Document, DocumentKind, Exhausted, ExitReason, History,
-        LaneRow, Memo, Policy, PullTerms, Queue, Reason, Record, Segment, Span, Totals,
+        Attributes, Counters, DeadLetterReason, DedupMode, DedupRecord, Document, DocumentKind,
+        ExhaustedAction, ExitReason, HistoryRecord, HistorySegment, MessageGroupRow, Policy,
+        PullOptions, QueueConfig, Resolution, TimeSeries, Totals,
     },
 };
 
@@ -17,87 +18,87 @@ pub(in super::super) fn fingerprint(row: &Row) -> u64 {
     let mut hash;
     match row {
         Row::Queue(row) => {
-            hash = Hash::of_kind(6);
-            hash.word(row.tube.0);
-            queue(&row.queue, &mut hash);
+            hash = RowHasher::new(6);
+            hash.write_u64(row.tube.0);
+            hash_config(&row.config, &mut hash);
         }
         Row::Counters(row) => {
-            hash = Hash::of_kind(7);
-            hash.word(row.tube.0);
-            counters(&row.counters, &mut hash);
+            hash = RowHasher::new(7);
+            hash.write_u64(row.tube.0);
+            hash_counters(&row.counters, &mut hash);
         }
-        Row::History(row) => {
-            hash = Hash::of_kind(8);
-            hash.word(row.tube.0);
-            hash.word(match row.span {
-                Span::Minute => 1,
-                Span::Hour => 2,
-                Span::Day => 3,
+        Row::TimeSeries(row) => {
+            hash = RowHasher::new(8);
+            hash.write_u64(row.tube.0);
+            hash.write_u64(match row.resolution {
+                Resolution::Minute => 1,
+                Resolution::Hour => 2,
+                Resolution::Day => 3,
             });
-            history(&row.history, &mut hash);
+            hash_time_series(&row.series, &mut hash);
         }
         Row::Attributes(row) => {
-            hash = Hash::of_kind(9);
-            hash.word(row.job.0);
-            attributes(&row.attributes, &mut hash);
+            hash = RowHasher::new(9);
+            hash.write_u64(row.job.0);
+            hash_attributes(&row.attributes, &mut hash);
         }
-        Row::Lane(row) => {
-            hash = Hash::of_kind(10);
-            lane(row, &mut hash);
+        Row::MessageGroup(row) => {
+            hash = RowHasher::new(10);
+            hash_message_group(row, &mut hash);
         }
-        Row::Memo(row) => {
-            hash = Hash::of_kind(11);
-            row.hash.iter().for_each(|word| hash.word(*word));
-            memo(&row.memo, &mut hash);
+        Row::DedupRecord(row) => {
+            hash = RowHasher::new(11);
+            row.hash.iter().for_each(|word| hash.write_u64(*word));
+            hash_dedup_record(&row.record, &mut hash);
         }
         Row::Document(row) => {
-            hash = Hash::of_kind(12);
-            hash.word(row.id.0);
-            document(&row.document, &mut hash);
+            hash = RowHasher::new(12);
+            hash.write_u64(row.id.0);
+            hash_document(&row.document, &mut hash);
         }
-        Row::Segment(row) => {
-            hash = Hash::of_kind(14);
-            hash.word(row.tube.0);
-            hash.word(row.number);
-            segment(&row.segment, &mut hash);
+        Row::HistorySegment(row) => {
+            hash = RowHasher::new(14);
+            hash.write_u64(row.tube.0);
+            hash.write_u64(row.number);
+            hash_segment(&row.segment, &mut hash);
         }
         Row::Meta(_)
         | Row::Worker(_)
         | Row::Tube(_)
         | Row::Job(_)
-        | Row::Origin(_)
-        | Row::Wait(_)
+        | Row::Incarnation(_)
+        | Row::BlockedReserve(_)
         | Row::Routing(_) => return 0,
     }
-    hash.end()
+    hash.finish()
 }
 
 /// What a wait has beside its tubes if it is a pull.
-pub(in super::super) fn pull(terms: &PullTerms, hash: &mut Hash) {
-    hash.pair(terms.max, u32::from(terms.lease));
-    hash.word(terms.bytes_max);
-    optional(terms.timeout.map(|timeout| timeout.0.into()), hash);
-    optional(terms.memo.map(|[first, _]| first), hash);
-    hash.word(terms.memo.map_or(0, |[_, second]| second));
-    hash.word(terms.fingerprint);
-    hash.worker(terms.worker.as_deref());
-    hash.added(8, terms.runs.into());
+pub(in super::super) fn hash_pull_options(options: &PullOptions, hash: &mut RowHasher) {
+    hash.write_pair(options.messages_max, u32::from(options.lease));
+    hash.write_u64(options.bytes_max);
+    hash_optional(options.timeout.map(|timeout| timeout.0.into()), hash);
+    hash_optional(options.dedup_key.map(|[first, _]| first), hash);
+    hash.write_u64(options.dedup_key.map_or(0, |[_, second]| second));
+    hash.write_u64(options.fingerprint);
+    hash.write_worker(options.worker.as_deref());
+    hash.write_tagged(8, options.consecutive.into());
 }
 
-fn optional(value: Option<u64>, hash: &mut Hash) {
-    hash.word(u64::from(value.is_some()));
-    hash.word(value.unwrap_or_default());
+fn hash_optional(value: Option<u64>, hash: &mut RowHasher) {
+    hash.write_u64(u64::from(value.is_some()));
+    hash.write_u64(value.unwrap_or_default());
 }
 
-fn queue(queue: &Queue, hash: &mut Hash) {
-    hash.word(queue.version);
-    hash.word(queue.salt);
-    policy(&queue.policy, hash);
-    hash.bytes(&queue.notes);
-    hash.added(1, queue.deleting.into());
+fn hash_config(config: &QueueConfig, hash: &mut RowHasher) {
+    hash.write_u64(config.version);
+    hash.write_u64(config.salt);
+    hash_policy(&config.policy, hash);
+    hash.write_bytes(&config.annotations);
+    hash.write_tagged(1, config.deleting.into());
 }
 
-fn policy(policy: &Policy, hash: &mut Hash) {
+fn hash_policy(policy: &Policy, hash: &mut RowHasher) {
     let Policy {
         max_retries,
         retry_delay,
@@ -116,170 +117,177 @@ fn policy(policy: &Policy, hash: &mut Hash) {
         history,
         history_bytes,
     } = policy;
-    optional(max_retries.map(u64::from), hash);
-    hash.pair(retry_delay.0, retry_delay_max.0);
-    hash.text(dead_letter_queue.as_ref().map_or("", TubeName::as_str));
-    hash.word(match exhausted {
+    hash_optional(max_retries.map(u64::from), hash);
+    hash.write_pair(retry_delay.0, retry_delay_max.0);
+    hash.write_str(dead_letter_queue.as_ref().map_or("", TubeName::as_str));
+    hash.write_u64(match exhausted {
         None => 0,
-        Some(Exhausted::Bury) => 1,
-        Some(Exhausted::Drop) => 2,
+        Some(ExhaustedAction::Bury) => 1,
+        Some(ExhaustedAction::Drop) => 2,
     });
-    hash.word(processing_timeout.0.into());
-    optional(retention.map(|retention| retention.0.into()), hash);
-    optional(*messages_max, hash);
-    optional(*bytes_max, hash);
-    optional(*operations_per_day, hash);
-    optional(concurrency.map(u64::from), hash);
-    hash.word(u64::from(rate.is_some()));
+    hash.write_u64(processing_timeout.0.into());
+    hash_optional(retention.map(|retention| retention.0.into()), hash);
+    hash_optional(*messages_max, hash);
+    hash_optional(*bytes_max, hash);
+    hash_optional(*operations_per_day, hash);
+    hash_optional(concurrency.map(u64::from), hash);
+    hash.write_u64(u64::from(rate.is_some()));
     if let Some(rate) = rate {
-        hash.pair(rate.starts, rate.burst);
-        hash.word(rate.per.0.into());
+        hash.write_pair(rate.deliveries, rate.burst);
+        hash.write_u64(rate.per.0.into());
     }
-    optional(per_key.concurrency.map(u64::from), hash);
-    hash.pair(per_key.ordered.into(), per_key.fair.into());
-    hash.word(u64::from(*closed));
-    hash.added_option(1, history.map(|age| age.0.into()));
-    hash.added_option(2, *history_bytes);
+    hash_optional(per_key.concurrency.map(u64::from), hash);
+    hash.write_pair(per_key.ordered.into(), per_key.fair.into());
+    hash.write_u64(u64::from(*closed));
+    hash.write_tagged_option(1, history.map(|age| age.0.into()));
+    hash.write_tagged_option(2, *history_bytes);
 }
 
-fn totals(totals: &Totals, hash: &mut Hash) {
-    totals.values().iter().for_each(|value| hash.word(*value));
+fn hash_totals(totals: &Totals, hash: &mut RowHasher) {
+    totals
+        .values()
+        .iter()
+        .for_each(|value| hash.write_u64(*value));
 }
 
-fn counters(counters: &Counters, hash: &mut Hash) {
-    totals(&counters.totals, hash);
-    hash.word(counters.last_order);
-    hash.word(counters.bucket.full_at);
-    hash.word(counters.bucket.empty_until.0);
-    hash.word(counters.retain_at.0);
-    hash.added(1, counters.unkeyed_turn);
-    hash.added(2, counters.history_since.0);
-    hash.added(3, counters.fault_sequence);
+fn hash_counters(counters: &Counters, hash: &mut RowHasher) {
+    hash_totals(&counters.totals, hash);
+    hash.write_u64(counters.last_order);
+    hash.write_u64(counters.token_bucket.full_at_us);
+    hash.write_u64(counters.token_bucket.empty_until.0);
+    hash.write_u64(counters.retention_check_at.0);
+    hash.write_tagged(1, counters.unkeyed_order);
+    hash.write_tagged(2, counters.history_complete_since.0);
+    hash.write_tagged(3, counters.fault_sequence);
 }
 
-fn history(history: &History, hash: &mut Hash) {
-    hash.word(history.now);
-    totals(&history.before, hash);
-    for step in &history.past {
-        hash.word(step.number);
-        totals(&step.totals, hash);
+fn hash_time_series(series: &TimeSeries, hash: &mut RowHasher) {
+    hash.write_u64(series.current_bucket);
+    hash_totals(&series.totals_at_start, hash);
+    for bucket in &series.closed {
+        hash.write_u64(bucket.number);
+        hash_totals(&bucket.totals, hash);
     }
 }
 
-fn attributes(attributes: &Attributes, hash: &mut Hash) {
-    hash.word(attributes.failures.into());
-    hash.text(&attributes.error);
-    hash.word(attributes.lane.map_or(0, |lane| lane.0));
-    hash.word(u64::try_from(attributes.labels.len()).unwrap_or(u64::MAX));
+fn hash_attributes(attributes: &Attributes, hash: &mut RowHasher) {
+    hash.write_u64(attributes.failures.into());
+    hash.write_str(&attributes.error);
+    hash.write_u64(
+        attributes
+            .message_group
+            .map_or(0, |message_group| message_group.0),
+    );
+    hash.write_u64(u64::try_from(attributes.labels.len()).unwrap_or(u64::MAX));
     for (name, value) in &attributes.labels {
-        hash.text(name);
-        hash.text(value);
+        hash.write_str(name);
+        hash.write_str(value);
     }
     if let Some(([first, second], mode)) = attributes.dedup {
-        hash.word(match mode {
+        hash.write_u64(match mode {
             DedupMode::Window => 1,
             DedupMode::UntilStarted => 2,
             DedupMode::UntilDone => 3,
             DedupMode::FullWindow => 7,
         });
-        hash.word(first);
-        hash.word(second);
+        hash.write_u64(first);
+        hash.write_u64(second);
     }
     if let Some(arrival) = &attributes.arrival {
-        hash.word(4);
-        hash.word(arrival.at.0);
-        hash.word(arrival.sequence);
+        hash.write_u64(4);
+        hash.write_u64(arrival.at.0);
+        hash.write_u64(arrival.sequence);
     }
-    if let Some(death) = &attributes.death {
-        hash.word(5);
-        hash.text(death.queue.as_str());
-        hash.word(death.tube.0);
-        hash.word(match death.reason {
-            Reason::Retries => 1,
-            Reason::Rejected => 2,
+    if let Some(dead_letter) = &attributes.dead_letter {
+        hash.write_u64(5);
+        hash.write_str(dead_letter.queue.as_str());
+        hash.write_u64(dead_letter.tube.0);
+        hash.write_u64(match dead_letter.reason {
+            DeadLetterReason::RetriesExhausted => 1,
+            DeadLetterReason::Rejected => 2,
         });
-        hash.word(death.at.0);
-        hash.word(death.failures.into());
-        hash.added(6, death.attempt.into());
+        hash.write_u64(dead_letter.at.0);
+        hash.write_u64(dead_letter.failures.into());
+        hash.write_tagged(6, dead_letter.attempt.into());
     }
-    hash.added(8, attributes.first_delivered.0);
+    hash.write_tagged(8, attributes.first_delivered.0);
 }
 
-fn lane(row: &LaneRow, hash: &mut Hash) {
-    hash.word(row.id.0);
-    hash.word(row.tube.0);
-    hash.text(&row.key);
-    hash.word(row.order);
+fn hash_message_group(row: &MessageGroupRow, hash: &mut RowHasher) {
+    hash.write_u64(row.id.0);
+    hash.write_u64(row.tube.0);
+    hash.write_str(&row.key);
+    hash.write_u64(row.order);
 }
 
-fn memo(memo: &Memo, hash: &mut Hash) {
-    hash.word(memo.fingerprint);
-    hash.word(memo.until.0);
-    for message in &memo.messages {
-        hash.pair(message.place, message.attempt);
-        hash.word(message.job.0);
-        hash.word(u64::from(message.duplicate));
+fn hash_dedup_record(record: &DedupRecord, hash: &mut RowHasher) {
+    hash.write_u64(record.fingerprint);
+    hash.write_u64(record.expires_at.0);
+    for message in &record.messages {
+        hash.write_pair(message.index, message.attempt);
+        hash.write_u64(message.job.0);
+        hash.write_u64(u64::from(message.duplicate));
     }
-    if let Some(session) = memo.waits {
-        hash.session(session);
+    if let Some(session) = record.waiter {
+        hash.write_session(session);
     }
 }
 
-fn document(document: &Document, hash: &mut Hash) {
-    hash.word(match document.kind {
+fn hash_document(document: &Document, hash: &mut RowHasher) {
+    hash.write_u64(match document.kind {
         DocumentKind::Token => 1,
         DocumentKind::Schedule => 2,
         DocumentKind::Setting => 3,
         DocumentKind::Pull => 4,
         DocumentKind::Task => 5,
     });
-    hash.text(&document.name);
-    hash.word(document.version);
-    hash.bytes(&document.value);
+    hash.write_str(&document.name);
+    hash.write_u64(document.version);
+    hash.write_bytes(&document.value);
 }
 
-fn segment(segment: &Segment, hash: &mut Hash) {
-    hash.word(segment.first_at.0);
-    hash.word(segment.last_at.0);
-    hash.word(segment.lowest_job);
-    hash.word(segment.highest_job);
-    hash.word(segment.records);
-    hash.word(segment.bytes);
-    hash.word(segment.hash);
+fn hash_segment(segment: &HistorySegment, hash: &mut RowHasher) {
+    hash.write_u64(segment.first_at.0);
+    hash.write_u64(segment.last_at.0);
+    hash.write_u64(segment.lowest_job);
+    hash.write_u64(segment.highest_job);
+    hash.write_u64(segment.records);
+    hash.write_u64(segment.bytes);
+    hash.write_u64(segment.hash);
 }
 
 /// What a history record adds to the hash of its segment.
-pub(super) fn record(record: &Record) -> u64 {
-    let mut hash = Hash::of_kind(16);
-    hash.word(record.job.0);
-    hash.word(record.at.0);
+pub(super) fn record_fingerprint(record: &HistoryRecord) -> u64 {
+    let mut hash = RowHasher::new(16);
+    hash.write_u64(record.job.0);
+    hash.write_u64(record.at.0);
     if let Some(attempt) = &record.attempt {
-        hash.pair(attempt.number, attempt.outcome as u32);
-        hash.word(attempt.started.0);
-        hash.worker(attempt.worker.as_deref());
-        hash.text(&attempt.error);
-        hash.added_option(1, attempt.http_status.map(u64::from));
+        hash.write_pair(attempt.number, attempt.outcome as u32);
+        hash.write_u64(attempt.started.0);
+        hash.write_worker(attempt.worker.as_deref());
+        hash.write_str(&attempt.error);
+        hash.write_tagged_option(1, attempt.http_status.map(u64::from));
     }
     if let Some(exit) = &record.exit {
         match &exit.reason {
-            ExitReason::Done => hash.word(1),
-            ExitReason::Dropped => hash.word(2),
-            ExitReason::Expired => hash.word(3),
-            ExitReason::Deleted => hash.word(4),
-            ExitReason::Moved(target) => hash.text(target.as_str()),
+            ExitReason::Done => hash.write_u64(1),
+            ExitReason::Dropped => hash.write_u64(2),
+            ExitReason::Expired => hash.write_u64(3),
+            ExitReason::Deleted => hash.write_u64(4),
+            ExitReason::Moved(target) => hash.write_str(target.as_str()),
         }
-        hash.word(exit.created.0);
-        hash.pair(exit.priority.0, exit.attempts);
-        hash.pair(exit.failures, exit.body_bytes);
-        hash.word(exit.keeps_body.into());
-        hash.added(1, exit.trailer_bytes.into());
-        hash.added(2, exit.ttr.0.into());
-        hash.text(&exit.error);
-        hash.text(exit.key.as_deref().unwrap_or_default());
+        hash.write_u64(exit.created.0);
+        hash.write_pair(exit.priority.0, exit.attempts);
+        hash.write_pair(exit.failures, exit.body_bytes);
+        hash.write_u64(exit.keeps_body.into());
+        hash.write_tagged(1, exit.trailer_bytes.into());
+        hash.write_tagged(2, exit.ttr.0.into());
+        hash.write_str(&exit.error);
+        hash.write_str(exit.key.as_deref().unwrap_or_default());
         for (name, value) in &exit.labels {
-            hash.text(name);
-            hash.text(value);
+            hash.write_str(name);
+            hash.write_str(value);
         }
     }
-    hash.end()
+    hash.finish()
 }

@@ -8,21 +8,23 @@ use trellis_types::limits;
 
 use super::{
     super::Machine,
-    memory::{Purpose, document_bytes, stored_document_bytes},
+    memory::{MemoryPurpose, document_bytes, stored_document_bytes},
 };
 use crate::{
     Key, Outcome,
-    managed::{Document, DocumentId, DocumentKind, Refusal, ReplaceDocument, Sent, Told},
+    managed::{
+        Document, DocumentId, DocumentKind, ManagedReply, QueueError, ReplaceDocument, SendOutcome,
+    },
 };
 
 /// All documents, by their numbers and by their names.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in super::super) struct Documents {
+pub(in super::super) struct DocumentTable {
     by_id: BTreeMap<DocumentId, Document>,
     by_name: BTreeMap<(DocumentKind, String), DocumentId>,
 }
 
-impl Documents {
+impl DocumentTable {
     pub(in super::super) fn get(&self, id: DocumentId) -> Option<&Document> {
         self.by_id.get(&id)
     }
@@ -54,83 +56,84 @@ impl Documents {
 
 impl Machine {
     /// Why another document of this size would be refused now, if it would.
-    pub fn new_document_refusal(&self, name: &str, value_bytes: usize) -> Option<Refusal> {
-        self.document_refusal(document_bytes(name, value_bytes), Purpose::Growth)
+    pub fn new_document_error(&self, name: &str, value_bytes: usize) -> Option<QueueError> {
+        self.document_error(document_bytes(name, value_bytes), MemoryPurpose::Growth)
     }
 
-    fn document_refusal(&self, bytes: u64, purpose: Purpose) -> Option<Refusal> {
+    fn document_error(&self, bytes: u64, purpose: MemoryPurpose) -> Option<QueueError> {
         if self.documents.len() >= limits::DOCUMENTS_MAX {
-            return Some(Refusal::TooMany);
+            return Some(QueueError::TooMany);
         }
-        (!self.has_memory(1, bytes, purpose)).then_some(Refusal::MemoryFull)
+        (!self.has_memory(1, bytes, purpose)).then_some(QueueError::MemoryFull)
     }
 
     pub(in super::super) fn replace_document(
         &mut self,
-        replace: &ReplaceDocument,
+        command: &ReplaceDocument,
         out: &mut Outcome,
-    ) -> Told {
-        let known = self.documents.find(replace.kind, &replace.name);
-        let version = known
+    ) -> ManagedReply {
+        let existing = self.documents.find(command.kind, &command.name);
+        let version = existing
             .and_then(|id| self.documents.get(id))
             .map_or(0, |document| document.version);
-        if version != replace.version {
-            return Told::Refused(Refusal::Conflict(version));
+        if version != command.version {
+            return ManagedReply::Refused(QueueError::Conflict(version));
         }
-        let is_new = known.is_none() && replace.value.is_some();
-        let before = known.and_then(|id| self.documents.get(id));
-        let before = before.map_or(0, stored_document_bytes);
-        let value = replace.value.as_ref();
-        let after = value.map_or(0, |value| document_bytes(&replace.name, value.len()));
+        let is_new = existing.is_none() && command.value.is_some();
+        let old_bytes = existing.and_then(|id| self.documents.get(id));
+        let old_bytes = old_bytes.map_or(0, stored_document_bytes);
+        let value = command.value.as_ref();
+        let new_bytes = value.map_or(0, |value| document_bytes(&command.name, value.len()));
         // Adf cannot pull over HTTP without a document, and a new worker may need a token.
-        let (charged, purpose) = match replace.kind {
-            DocumentKind::Pull => (0, Purpose::Delivery),
-            DocumentKind::Token => (after, Purpose::Delivery),
-            _ => (after, Purpose::Growth),
+        let (charged, purpose) = match command.kind {
+            DocumentKind::Pull => (0, MemoryPurpose::Delivery),
+            DocumentKind::Token => (new_bytes, MemoryPurpose::Delivery),
+            _ => (new_bytes, MemoryPurpose::Growth),
         };
-        if is_new && let Some(refusal) = self.document_refusal(charged, purpose) {
-            return Told::Refused(refusal);
+        if is_new && let Some(error) = self.document_error(charged, purpose) {
+            return ManagedReply::Refused(error);
         }
-        if !is_new && !self.may_grow(before, charged) {
-            return Told::Refused(Refusal::MemoryFull);
+        if !is_new && !self.may_grow(old_bytes, charged) {
+            return ManagedReply::Refused(QueueError::MemoryFull);
         }
-        let sent = match &replace.send {
+        let sent = match &command.send {
             None => None,
             Some(send) => match self.send(send, out) {
-                Told::Sent(sent) => sent.into_iter().next(),
-                Told::Refused(refusal) => return Told::Refused(refusal),
+                ManagedReply::Sent(sent) => sent.into_iter().next(),
+                ManagedReply::Refused(error) => return ManagedReply::Refused(error),
                 _ => None,
             },
         };
-        if let Some(Sent::Refused(refusal)) = sent {
-            return Told::Refused(refusal);
+        if let Some(SendOutcome::Refused(error)) = sent {
+            return ManagedReply::Refused(error);
         }
-        self.resize(before, after);
-        let Some(value) = &replace.value else {
-            if let Some(id) = known {
-                self.touch(Key::Document(id));
+        self.account_memory(old_bytes, new_bytes);
+        let Some(value) = &command.value else {
+            if let Some(id) = existing {
+                self.mark_dirty(Key::Document(id));
                 self.documents.remove(id);
-                self.counts.extras = self.counts.extras.saturating_sub(1);
+                self.counts.extra_job_equivalents =
+                    self.counts.extra_job_equivalents.saturating_sub(1);
             }
-            return Told::Replaced { version: 0, sent };
+            return ManagedReply::DocumentReplaced { version: 0, sent };
         };
-        let version = self.take_sequence();
-        let id = known.unwrap_or(DocumentId(version));
-        self.touch(Key::Document(id));
+        let version = self.allocate_sequence();
+        let id = existing.unwrap_or(DocumentId(version));
+        self.mark_dirty(Key::Document(id));
         self.documents.remove(id);
         self.documents.insert(
             id,
             Document {
-                kind: replace.kind,
-                name: replace.name.clone(),
+                kind: command.kind,
+                name: command.name.clone(),
                 version,
                 // A slice would keep the whole log entry in memory.
                 value: Bytes::copy_from_slice(value),
             },
         );
         if is_new {
-            self.counts.extras = self.counts.extras.saturating_add(1);
+            self.counts.extra_job_equivalents = self.counts.extra_job_equivalents.saturating_add(1);
         }
-        Told::Replaced { version, sent }
+        ManagedReply::DocumentReplaced { version, sent }
     }
 }

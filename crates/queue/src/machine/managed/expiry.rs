@@ -16,10 +16,10 @@ use trellis_types::{
 use super::{
     super::{
         Machine,
-        jobs::{Place, Standing},
+        jobs::{PackedState, ReadyKey},
         tube::Tube,
     },
-    Departure,
+    RemovalReason,
 };
 use crate::{DiscardReason, Outcome, TubeId};
 
@@ -34,10 +34,13 @@ pub(in super::super) struct AgeIndex {
 
 impl Machine {
     /// The job that a reserve would get from this tube. An expired one blocks the tube until its timer has run.
-    pub(in super::super) fn next_to_deliver(&self, tube: &Tube) -> Option<Place> {
-        tube.first_deliverable().filter(|place| {
-            let timer = tube.managed.as_ref().and_then(|it| it.ages.as_ref()?.timer);
-            timer.is_none_or(|at| at > self.meta.now) || !self.is_expired(place.job)
+    pub(in super::super) fn next_to_deliver(&self, tube: &Tube) -> Option<ReadyKey> {
+        tube.first_deliverable().filter(|ready_key| {
+            let timer = tube
+                .managed
+                .as_ref()
+                .and_then(|managed| managed.age_index.as_ref()?.timer);
+            timer.is_none_or(|at| at > self.meta.now) || !self.is_expired(ready_key.job)
         })
     }
 
@@ -45,13 +48,16 @@ impl Machine {
     pub(in super::super) fn is_expired(&self, job: JobId) -> bool {
         let end = || {
             let retention = self.retention_of(self.jobs.get(job)?.tube)?;
-            Some(self.meta.retention_end(self.here_since(job)?, retention))
+            Some(
+                self.meta
+                    .retention_end(self.retention_start(job)?, retention),
+            )
         };
         end().is_some_and(|end| end <= self.meta.now)
     }
 
     fn retention_of(&self, tube: TubeId) -> Option<Seconds> {
-        let retention = self.managed(tube)?.queue.policy.retention?;
+        let retention = self.managed(tube)?.config.policy.retention?;
         let retention = match planted(Bug::ExpiresEarly) {
             true => Seconds(retention.0 / 2),
             false => retention,
@@ -61,23 +67,23 @@ impl Machine {
 
     pub(in super::super) fn expire(&mut self, job: JobId, out: &mut Outcome) {
         // It may have blocked the messages behind it.
-        self.freed.extend(self.queue_of(job));
+        self.queues_to_dispatch.extend(self.queue_of(job));
         self.report_discard(job, DiscardReason::Expired, out);
-        self.depart(job, Departure::Expired);
+        self.remove_message(job, RemovalReason::Expired);
     }
 
     /// Runs the timer of a queue.
     pub(in super::super) fn expire_oldest(&mut self, tube: TubeId, out: &mut Outcome) {
         let oldest = self
             .managed(tube)
-            .and_then(|managed| managed.ages.as_ref()?.messages.first().copied());
+            .and_then(|managed| managed.age_index.as_ref()?.messages.first().copied());
         if let Some((_, job)) = oldest {
             self.expire(job, out);
         }
     }
 
     /// Discards the messages that expired during a delivery which has now ended.
-    pub(super) fn expire_returned(&mut self, out: &mut Outcome) {
+    pub(super) fn expire_returned_messages(&mut self, out: &mut Outcome) {
         for job in std::mem::take(&mut self.returned_expired) {
             if self.is_expired(job) {
                 self.expire(job, out);
@@ -90,16 +96,19 @@ impl Machine {
         let waiting = self
             .jobs
             .get(job)
-            .filter(|it| it.standing != Standing::Reserved);
-        let is_indexed = |tube: &TubeId| self.managed(*tube).is_some_and(|it| it.ages.is_some());
+            .filter(|item| item.state != PackedState::Reserved);
+        let is_indexed = |tube: &TubeId| {
+            self.managed(*tube)
+                .is_some_and(|item| item.age_index.is_some())
+        };
         let Some(tube) = waiting.map(|job| job.tube).filter(is_indexed) else {
             return;
         };
-        let entry = (self.here_since(job).unwrap_or_default(), job);
-        if let Some(ages) = self.ages_mut(tube) {
+        let entry = (self.retention_start(job).unwrap_or_default(), job);
+        if let Some(age_index) = self.age_index_mut(tube) {
             match present {
-                true => ages.messages.insert(entry),
-                false => ages.messages.remove(&entry),
+                true => age_index.messages.insert(entry),
+                false => age_index.messages.remove(&entry),
             };
         }
         self.set_expiry_timer(tube);
@@ -115,16 +124,16 @@ impl Machine {
         if tube
             .managed
             .as_ref()
-            .is_none_or(|it| it.ages.is_some() == has_retention)
+            .is_none_or(|queue| queue.age_index.is_some() == has_retention)
         {
             return;
         }
-        let ages = has_retention.then(|| AgeIndex {
-            messages: self.waiting_since(tube).collect(),
+        let age_index = has_retention.then(|| AgeIndex {
+            messages: self.retention_starts(tube).collect(),
             timer: None,
         });
         if let Some(managed) = self.managed_mut(id) {
-            managed.ages = ages;
+            managed.age_index = age_index;
         }
         self.set_expiry_timer(id);
     }
@@ -140,23 +149,25 @@ impl Machine {
     fn set_expiry_timer(&mut self, tube: TubeId) {
         let oldest = self
             .managed(tube)
-            .and_then(|managed| managed.ages.as_ref()?.messages.first());
+            .and_then(|managed| managed.age_index.as_ref()?.messages.first());
         let timer = oldest
             .zip(self.retention_of(tube))
             .map(|((since, _), retention)| self.meta.retention_end(*since, retention));
-        let Some(ages) = self.ages_mut(tube) else {
+        let Some(age_index) = self.age_index_mut(tube) else {
             return;
         };
-        let before = std::mem::replace(&mut ages.timer, timer);
-        if before != timer {
-            if let Some(at) = before {
-                self.due.expiries.remove(&(at, tube));
+        let previous = std::mem::replace(&mut age_index.timer, timer);
+        if previous != timer {
+            if let Some(at) = previous {
+                self.timers.message_expiries.remove(&(at, tube));
             }
-            self.due.expiries.extend(timer.map(|at| (at, tube)));
+            self.timers
+                .message_expiries
+                .extend(timer.map(|at| (at, tube)));
         }
     }
 
-    fn ages_mut(&mut self, tube: TubeId) -> Option<&mut AgeIndex> {
-        self.managed_mut(tube)?.ages.as_mut()
+    fn age_index_mut(&mut self, tube: TubeId) -> Option<&mut AgeIndex> {
+        self.managed_mut(tube)?.age_index.as_mut()
     }
 }

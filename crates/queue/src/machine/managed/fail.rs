@@ -8,7 +8,10 @@ use trellis_types::{
 use super::super::{Machine, jobs::Job};
 use crate::{
     DiscardReason, JobState, Key, Outcome, TubeId,
-    managed::{Arrival, Attributes, Death, DedupMode, Exhausted, ExitReason, Reason},
+    managed::{
+        Arrival, Attributes, DeadLetterInfo, DeadLetterReason, DedupMode, ExhaustedAction,
+        ExitReason,
+    },
 };
 
 /// How a delivery failed.
@@ -23,68 +26,70 @@ pub(in super::super) struct Failure<'a> {
 impl Machine {
     /// A delivery of a message failed. It is tried again later, or dies if that was once too often.
     /// `change` alters its header before anybody can get it.
-    pub(in super::super) fn fail(
+    pub(in super::super) fn fail_delivery(
         &mut self,
         id: JobId,
         failure: Failure<'_>,
-        change: impl FnOnce(&mut Job),
+        update: impl FnOnce(&mut Job),
         out: &mut Outcome,
     ) {
         let Some(tube) = self.queue_of(id) else {
             return;
         };
-        self.count(tube, |totals| {
+        self.update_totals(tube, |totals| {
             totals.failed = totals.failed.saturating_add(1);
         });
-        let hold = self.holds.get(&id).filter(|_| self.at_level_3());
-        let since = hold.map(|hold| hold.since).unwrap_or_default();
+        let reservation = self.reservations.get(&id).filter(|_| self.at_level_3());
+        let since = reservation
+            .map(|reservation| reservation.reserved_at)
+            .unwrap_or_default();
         let attributes = self.attributes_mut(id);
-        if attributes.failures == 0 && attributes.death.is_none() {
+        if attributes.failures == 0 && attributes.dead_letter.is_none() {
             attributes.first_delivered = since;
         }
         attributes.failures = attributes.failures.saturating_add(1);
         failure.error.clone_into(&mut attributes.error);
         let failures = attributes.failures;
-        let forgiven = self
+        let may_retry = self
             .managed(tube)
-            .and_then(|managed| managed.queue.policy.max_retries)
-            .is_none_or(|most| failures <= most);
-        if !forgiven {
-            self.die(id, Reason::Retries, change, out);
+            .and_then(|managed| managed.config.policy.max_retries)
+            .is_none_or(|limit| failures <= limit);
+        if !may_retry {
+            self.dead_letter(id, DeadLetterReason::RetriesExhausted, update, out);
             return;
         }
-        let rest = self.rest_ms(tube, id, failures).max(failure.delay_ms);
-        self.give_back(id, rest, change, out);
+        let backoff = self.backoff_ms(tube, id, failures).max(failure.delay_ms);
+        self.requeue(id, backoff, update, out);
     }
 
     /// How long a message rests after so many failures: twice as long each time, up to a bound, and a
     /// fifth more or less, so that those that failed together don't come back together. The same on every
     /// node.
-    fn rest_ms(&self, tube: TubeId, job: JobId, failures: u32) -> u64 {
+    fn backoff_ms(&self, tube: TubeId, job: JobId, failures: u32) -> u64 {
         let Some(managed) = self.managed(tube) else {
             return 0;
         };
-        let policy = &managed.queue.policy;
+        let policy = &managed.config.policy;
         let doublings = failures.saturating_sub(1).min(32);
-        let rest = policy
+        let backoff = policy
             .retry_delay
             .as_ms()
             .saturating_mul(1_u64 << doublings)
             .min(policy.retry_delay_max.as_ms());
-        let mut hash = super::super::digest::Hash::of_kind(managed.queue.salt);
-        hash.word(job.0);
-        hash.word(u64::from(failures));
-        let thousandths = 800_u64.saturating_add(hash.end() % 401);
-        rest.saturating_mul(thousandths) / 1_000
+        let mut hash = super::super::digest::RowHasher::new(managed.config.salt);
+        hash.write_u64(job.0);
+        hash.write_u64(u64::from(failures));
+        let jitter_per_mille = 800_u64.saturating_add(hash.finish() % 401);
+        backoff.saturating_mul(jitter_per_mille) / 1_000
     }
 
     /// A message will not be tried again: in one step it goes to the dead-letter queue, is laid aside, or
     /// is gone, as its queue's policy says.
-    pub(super) fn die(
+    pub(super) fn dead_letter(
         &mut self,
         id: JobId,
-        reason: Reason,
-        change: impl FnOnce(&mut Job),
+        reason: DeadLetterReason,
+        update: impl FnOnce(&mut Job),
         out: &mut Outcome,
     ) {
         let Some(tube) = self.queue_of(id) else {
@@ -97,12 +102,12 @@ impl Machine {
         }
         let Some(policy) = self
             .managed(tube)
-            .map(|managed| managed.queue.policy.clone())
+            .map(|managed| managed.config.policy.clone())
         else {
             return;
         };
-        self.count(tube, |totals| totals.died = totals.died.saturating_add(1));
-        self.forget_dedup(id);
+        self.update_totals(tube, |totals| totals.died = totals.died.saturating_add(1));
+        self.release_dedup(id);
         let name = self
             .tubes
             .get(tube)
@@ -111,7 +116,7 @@ impl Machine {
         let job = self.jobs.get(id).filter(|_| self.at_level_3());
         let attempt = job.map_or(0, |job| job.reserves);
         let attributes = self.attributes_mut(id);
-        let death = Death {
+        let info = DeadLetterInfo {
             queue: name,
             tube,
             reason,
@@ -119,37 +124,41 @@ impl Machine {
             failures: attributes.failures,
             attempt,
         };
-        let dead_letters = policy
+        let dead_letter_queue = policy
             .dead_letter_queue
-            .and_then(|name| self.names.get(&name).copied());
-        if let Some(dead_letters) = dead_letters {
-            self.move_to(id, dead_letters, JobState::Ready, change, out);
-            self.attributes_mut(id).death = Some(death);
+            .and_then(|name| self.tube_ids.get(&name).copied());
+        if let Some(dead_letter_queue) = dead_letter_queue {
+            self.move_message(id, dead_letter_queue, JobState::Ready, update, out);
+            self.attributes_mut(id).dead_letter = Some(info);
             return;
         }
         match policy.exhausted {
-            Some(Exhausted::Drop) => {
+            Some(ExhaustedAction::Drop) => {
                 if !planted(Bug::DeathUncounted) {
-                    self.count(tube, |totals| {
+                    self.update_totals(tube, |totals| {
                         totals.dropped = totals.dropped.saturating_add(1);
                     });
                 }
                 let reason = match reason {
-                    Reason::Retries => DiscardReason::RetriesExhausted,
-                    Reason::Rejected => DiscardReason::Rejected,
+                    DeadLetterReason::RetriesExhausted => DiscardReason::RetriesExhausted,
+                    DeadLetterReason::Rejected => DiscardReason::Rejected,
                 };
                 self.report_discard(id, reason, out);
                 self.record_exit(id, ExitReason::Dropped);
-                self.dismiss(id);
+                self.remove_job(id);
             }
-            Some(Exhausted::Bury) | None => {
+            Some(ExhaustedAction::Bury) | None => {
                 // A dead letter keeps its source, so that it can still be redriven.
-                if !self.at_level_3() || self.died_in(id).is_none_or(|source| source == tube) {
-                    self.attributes_mut(id).death = Some(death);
+                if !self.at_level_3()
+                    || self
+                        .dead_letter_source(id)
+                        .is_none_or(|source| source == tube)
+                {
+                    self.attributes_mut(id).dead_letter = Some(info);
                 }
-                let sequence = self.take_sequence();
-                self.shift(id, JobState::Buried { sequence }, |job| {
-                    change(job);
+                let sequence = self.allocate_sequence();
+                self.transition(id, JobState::Buried { sequence }, |job| {
+                    update(job);
                     job.buries = job.buries.saturating_add(1);
                 });
             }
@@ -164,12 +173,12 @@ impl Machine {
 
     /// Moves a message behind all others of another queue, or tube, as one that has never failed. Its id,
     /// its attempts and its body stay.
-    pub(super) fn move_to(
+    pub(super) fn move_message(
         &mut self,
         id: JobId,
         target: TubeId,
         state: JobState,
-        change: impl FnOnce(&mut Job),
+        update: impl FnOnce(&mut Job),
         out: &mut Outcome,
     ) {
         let Some(job) = self.jobs.get(id) else {
@@ -184,11 +193,11 @@ impl Machine {
         if let Some(target) = self.tubes.get(target) {
             self.record_exit(id, ExitReason::Moved(target.name.clone()));
         }
-        self.forget_dedup(id);
-        self.count(source, |totals| {
+        self.release_dedup(id);
+        self.update_totals(source, |totals| {
             totals.moved_out = totals.moved_out.saturating_add(1);
         });
-        self.count(target, |totals| {
+        self.update_totals(target, |totals| {
             totals.moved_in = totals.moved_in.saturating_add(1);
         });
         let order = self.next_order(target);
@@ -199,26 +208,26 @@ impl Machine {
                     JobState::Delayed { until } => until,
                     _ => self.meta.now,
                 },
-                sequence: self.take_sequence(),
+                sequence: self.allocate_sequence(),
             };
             let attributes = self.attributes_mut(id);
             attributes.failures = 0;
-            attributes.death = None;
+            attributes.dead_letter = None;
             attributes.arrival = Some(arrival);
         }
-        self.shift(id, state, |job| {
-            change(job);
+        self.transition(id, state, |job| {
+            update(job);
             job.tube = target;
             job.order = order;
             job.ttr = ttr;
         });
-        self.look_at_age(target);
-        self.offer_returned(target, out);
-        self.reap_tube(source);
+        self.schedule_retention_check(target);
+        self.dispatch_returned(target, out);
+        self.remove_tube_if_unused(source);
     }
 
     /// A job stands in another tube: its bytes go along, and its key if that is a queue, too.
-    pub(in super::super) fn moved(&mut self, id: JobId, source: TubeId, target: TubeId) {
+    pub(in super::super) fn on_job_moved(&mut self, id: JobId, source: TubeId, target: TubeId) {
         let bytes = self.jobs.get(id).map_or(0, |job| u64::from(job.body_bytes));
         if let Some(tube) = self.tubes.get_mut(source) {
             tube.bytes = tube.bytes.saturating_sub(bytes);
@@ -226,25 +235,25 @@ impl Machine {
         if let Some(tube) = self.tubes.get_mut(target) {
             tube.bytes = tube.bytes.saturating_add(bytes);
         }
-        self.resize(self.reservation_in(source), self.reservation_in(target));
+        self.account_memory(self.failure_bytes_in(source), self.failure_bytes_in(target));
         if self.managed(target).is_none() {
             self.drop_attributes(id);
             return;
         }
         let key = self
-            .lane_of(id)
-            .and_then(|lane| Some(self.lanes.get(&lane)?.key.clone()));
+            .message_group_of(id)
+            .and_then(|message_group| Some(self.message_groups.get(&message_group)?.key.clone()));
         if let Some(key) = key {
-            let lane = self.open_lane(target, &key);
-            self.attributes_mut(id).lane = lane;
+            let message_group = self.get_or_create_message_group(target, &key);
+            self.attributes_mut(id).message_group = message_group;
         }
     }
 
     /// What is special about a message, to be changed. It begins with nothing.
     pub(super) fn attributes_mut(&mut self, id: JobId) -> &mut Attributes {
-        self.touch(Key::Attributes(id));
+        self.mark_dirty(Key::Attributes(id));
         if !self.attributes.contains_key(&id) {
-            self.counts.extras = self.counts.extras.saturating_add(1);
+            self.counts.extra_job_equivalents = self.counts.extra_job_equivalents.saturating_add(1);
         }
         self.attributes.entry(id).or_default()
     }
@@ -254,17 +263,21 @@ impl Machine {
         if !self.attributes.contains_key(&id) {
             return;
         }
-        self.touch(Key::Attributes(id));
+        self.mark_dirty(Key::Attributes(id));
         if let Some(attributes) = self.attributes.remove(&id) {
-            let weight = super::send::weight_of(&attributes);
-            self.counts.extras = self.counts.extras.saturating_sub(weight);
-            self.resize(super::memory::attribute_bytes(&attributes), 0);
+            let weight = super::send::attributes_weight(&attributes);
+            self.counts.extra_job_equivalents =
+                self.counts.extra_job_equivalents.saturating_sub(weight);
+            self.account_memory(super::memory::attribute_bytes(&attributes), 0);
         }
     }
 
     /// A second message of the same may come again, unless its window must run out.
-    pub(in super::super) fn forget_dedup(&mut self, id: JobId) {
-        let dedup = self.attributes.get(&id).and_then(|it| it.dedup);
+    pub(in super::super) fn release_dedup(&mut self, id: JobId) {
+        let dedup = self
+            .attributes
+            .get(&id)
+            .and_then(|attributes| attributes.dedup);
         if dedup.is_some_and(|(_, mode)| mode != DedupMode::FullWindow) {
             self.clear_dedup(id);
         }
@@ -272,7 +285,7 @@ impl Machine {
 
     /// As [`Self::forget_dedup`], in any mode.
     pub(super) fn clear_dedup(&mut self, id: JobId) {
-        let Some((memo, _)) = self
+        let Some((dedup, _)) = self
             .attributes
             .get(&id)
             .and_then(|attributes| attributes.dedup)
@@ -281,9 +294,11 @@ impl Machine {
         };
         self.attributes_mut(id).dedup = None;
         // This one may have outlived its time, and the name belong to a younger message.
-        let first = self.memo(memo).and_then(|memo| memo.messages.first());
+        let first = self
+            .dedup_record(dedup)
+            .and_then(|dedup| dedup.messages.first());
         if first.is_some_and(|first| first.job == id) {
-            self.forget(memo);
+            self.remove_dedup(dedup);
         }
     }
 }

@@ -7,27 +7,28 @@ use trellis_types::{SessionId, Timestamp};
 use super::{
     super::{
         Machine,
-        image::{BadImage, ensure},
-        jobs::Place,
+        jobs::ReadyKey,
+        load::{LoadError, ensure},
     },
-    Lane, Managed,
-    memo::weight_of as weight_of_memo,
-    send::weight_of,
+    ManagedQueue, MessageGroup,
+    dedup::record_weight as dedup_weight,
+    send::attributes_weight,
 };
 use crate::{
     Key, Row, TubeId,
     managed::{
-        AttributesRow, CountersRow, DocumentRow, HistoryRow, MemoRow, QueueRow, SegmentRow, Span,
+        AttributesRow, CountersRow, DedupRow, DocumentRow, HistorySegmentRow, QueueRow, Resolution,
+        TimeSeriesRow,
     },
 };
 
 /// Rows of queues, kept until the tubes and jobs that they belong to are there.
 #[derive(Default)]
-pub(in super::super) struct LoadingQueues {
+pub(in super::super) struct PendingQueueRows {
     queues: BTreeMap<TubeId, QueueRow>,
     counters: BTreeMap<TubeId, CountersRow>,
-    history: BTreeMap<(TubeId, Span), HistoryRow>,
-    segments: BTreeMap<u64, SegmentRow>,
+    time_series: BTreeMap<(TubeId, Resolution), TimeSeriesRow>,
+    segments: BTreeMap<u64, HistorySegmentRow>,
 }
 
 impl Machine {
@@ -36,37 +37,39 @@ impl Machine {
         Some(match key {
             Key::Queue(tube) => Row::Queue(Box::new(QueueRow {
                 tube,
-                queue: self.managed(tube)?.queue.clone(),
+                config: self.managed(tube)?.config.clone(),
             })),
             Key::Counters(tube) => Row::Counters(Box::new(CountersRow {
                 tube,
                 counters: self.managed(tube)?.counters,
             })),
-            Key::History(tube, span) => Row::History(Box::new(HistoryRow {
+            Key::TimeSeries(tube, resolution) => Row::TimeSeries(Box::new(TimeSeriesRow {
                 tube,
-                span,
-                history: self.managed(tube)?.past.of(span).clone(),
+                resolution,
+                series: self.managed(tube)?.stats.series(resolution).clone(),
             })),
             Key::Attributes(job) => Row::Attributes(Box::new(AttributesRow {
                 job,
                 attributes: (**self.attributes.get(&job)?).clone(),
             })),
-            Key::Lane(id) => Row::Lane(Box::new(self.lanes.get(&id)?.row(id))),
-            Key::Memo(hash) => Row::Memo(Box::new(MemoRow {
+            Key::MessageGroup(id) => {
+                Row::MessageGroup(Box::new(self.message_groups.get(&id)?.row(id)))
+            }
+            Key::DedupRecord(hash) => Row::DedupRecord(Box::new(DedupRow {
                 hash,
-                memo: self.memos.get(hash)?.clone(),
+                record: self.dedup_records.get(hash)?.clone(),
             })),
             Key::Document(id) => Row::Document(Box::new(DocumentRow {
                 id,
                 document: self.documents.get(id)?.clone(),
             })),
-            Key::Segment(number) => Row::Segment(Box::new(self.segment_row(number)?)),
+            Key::HistorySegment(number) => Row::HistorySegment(Box::new(self.segment_row(number)?)),
             Key::Meta
             | Key::Worker(_)
             | Key::Tube(_)
             | Key::Job(_)
-            | Key::Origin(_)
-            | Key::Wait(_)
+            | Key::Incarnation(_)
+            | Key::BlockedReserve(_)
             | Key::Routing => return None,
         })
     }
@@ -80,18 +83,28 @@ impl Machine {
             .flat_map(|(id, _)| {
                 [Key::Queue(id), Key::Counters(id)]
                     .into_iter()
-                    .chain(Span::ALL.map(|span| Key::History(id, span)))
+                    .chain(Resolution::ALL.map(|resolution| Key::TimeSeries(id, resolution)))
             });
         let attributes = self.attributes.keys().map(|job| Key::Attributes(*job));
-        let lanes = self.lanes.keys().map(|lane| Key::Lane(*lane));
-        let memos = self.memos.iter().map(|(hash, _)| Key::Memo(*hash));
+        let message_groups = self
+            .message_groups
+            .keys()
+            .map(|message_group| Key::MessageGroup(*message_group));
+        let dedup_records = self
+            .dedup_records
+            .iter()
+            .map(|(hash, _)| Key::DedupRecord(*hash));
         let documents = self.documents.iter().map(|(id, _)| Key::Document(id));
         queues
             .chain(attributes)
-            .chain(lanes)
-            .chain(memos)
+            .chain(message_groups)
+            .chain(dedup_records)
             .chain(documents)
-            .chain(self.segments.keys().map(|number| Key::Segment(*number)))
+            .chain(
+                self.history_segments
+                    .keys()
+                    .map(|number| Key::HistorySegment(*number)),
+            )
             .filter_map(|key| self.managed_row(key))
     }
 
@@ -99,182 +112,196 @@ impl Machine {
     pub(in super::super) fn load_queue_row(
         &mut self,
         row: Row,
-        loading: &mut LoadingQueues,
+        pending: &mut PendingQueueRows,
     ) -> bool {
         match row {
-            Row::Queue(row) => loading.queues.insert(row.tube, *row).is_none(),
-            Row::Counters(row) => loading.counters.insert(row.tube, *row).is_none(),
-            Row::History(row) => {
-                let key = (row.tube, row.span);
-                loading.history.insert(key, *row).is_none()
+            Row::Queue(row) => pending.queues.insert(row.tube, *row).is_none(),
+            Row::Counters(row) => pending.counters.insert(row.tube, *row).is_none(),
+            Row::TimeSeries(row) => {
+                let key = (row.tube, row.resolution);
+                pending.time_series.insert(key, *row).is_none()
             }
             Row::Attributes(row) => {
-                let weight = weight_of(&row.attributes);
-                self.counts.extras = self.counts.extras.saturating_add(weight);
+                let weight = attributes_weight(&row.attributes);
+                self.counts.extra_job_equivalents =
+                    self.counts.extra_job_equivalents.saturating_add(weight);
                 let attributes = Box::new(row.attributes);
                 self.attributes.insert(row.job, attributes).is_none()
             }
-            Row::Lane(row) => {
-                let lane = Lane::new(row.tube, row.key, row.order);
-                self.lanes.insert(row.id, lane).is_none()
+            Row::MessageGroup(row) => {
+                let message_group = MessageGroup::new(row.tube, row.key, row.order);
+                self.message_groups.insert(row.id, message_group).is_none()
             }
-            Row::Memo(row) => {
-                let weight = weight_of_memo(&row.memo);
-                self.counts.extras = self.counts.extras.saturating_add(weight);
-                self.memos.insert(row.hash, row.memo).is_none()
+            Row::DedupRecord(row) => {
+                let weight = dedup_weight(&row.record);
+                self.counts.extra_job_equivalents =
+                    self.counts.extra_job_equivalents.saturating_add(weight);
+                self.dedup_records.insert(row.hash, row.record).is_none()
             }
             Row::Document(row) => {
-                self.counts.extras = self.counts.extras.saturating_add(1);
+                self.counts.extra_job_equivalents =
+                    self.counts.extra_job_equivalents.saturating_add(1);
                 self.documents.insert(row.id, row.document)
             }
-            Row::Segment(row) => loading.segments.insert(row.number, *row).is_none(),
+            Row::HistorySegment(row) => pending.segments.insert(row.number, *row).is_none(),
             Row::Meta(_)
             | Row::Worker(_)
             | Row::Tube(_)
             | Row::Job(_)
-            | Row::Origin(_)
-            | Row::Wait(_)
+            | Row::Incarnation(_)
+            | Row::BlockedReserve(_)
             | Row::Routing(_) => false,
         }
     }
 
     /// Makes queues of their tubes, before jobs are put in order.
-    pub(in super::super) fn load_queues(&mut self, loading: LoadingQueues) -> Result<(), BadImage> {
-        let LoadingQueues {
+    pub(in super::super) fn load_queues(
+        &mut self,
+        pending: PendingQueueRows,
+    ) -> Result<(), LoadError> {
+        let PendingQueueRows {
             queues,
             mut counters,
-            mut history,
+            mut time_series,
             segments,
-        } = loading;
-        let mut dead_letters = Vec::new();
+        } = pending;
+        let mut dead_letter_queues = Vec::new();
         let at_level_3 = self.at_level_3();
         for (id, row) in queues {
             let tube = self.tubes.get_mut(id).ok_or_else(|| {
-                BadImage(format!(
+                LoadError(format!(
                     "there is a policy for tube {}, which does not exist",
                     id.0
                 ))
             })?;
-            let mut managed = Managed::new(row.queue);
-            managed.shares_turn = at_level_3 && managed.queue.policy.per_key.fair;
-            let missing = || BadImage(format!("the queue {} has no counters", tube.name));
+            let mut managed = ManagedQueue::new(row.config);
+            managed.shares_turn = at_level_3 && managed.config.policy.per_key.fair;
+            let missing = || LoadError(format!("the queue {} has no counters", tube.name));
             managed.counters = counters.remove(&id).ok_or_else(missing)?.counters;
-            for span in Span::ALL {
-                let row = history.remove(&(id, span)).ok_or_else(missing)?;
-                *managed.past.of_mut(span) = row.history;
+            for resolution in Resolution::ALL {
+                let row = time_series.remove(&(id, resolution)).ok_or_else(missing)?;
+                *managed.stats.series_mut(resolution) = row.series;
             }
-            let refill = managed.counters.bucket.empty_until;
-            self.due.of_queue(id, refill, managed.counters.retain_at);
-            dead_letters.extend(managed.queue.policy.dead_letter_queue.clone());
-            if managed.queue.may_have_consumer() {
-                self.noted.insert(id);
+            let refill_at = managed.counters.token_bucket.empty_until;
+            self.timers
+                .restore_queue_timers(id, refill_at, managed.counters.retention_check_at);
+            dead_letter_queues.extend(managed.config.policy.dead_letter_queue.clone());
+            if managed.config.may_have_consumer() {
+                self.queues_with_consumers.insert(id);
             }
             tube.managed = Some(Box::new(managed));
             self.counts.queues = self.counts.queues.saturating_add(1);
         }
-        ensure(counters.is_empty() && history.is_empty(), || {
+        ensure(counters.is_empty() && time_series.is_empty(), || {
             "there are counters for a tube that is not a queue".to_owned()
         })?;
         for row in segments.values() {
             self.load_segment(row)?;
         }
-        for name in dead_letters {
+        for name in dead_letter_queues {
             let managed = self
-                .names
+                .tube_ids
                 .get(&name)
                 .copied()
                 .and_then(|tube| self.managed_mut(tube))
-                .ok_or_else(|| BadImage(format!("the dead-letter queue {name} is missing")))?;
-            managed.feeders = managed.feeders.saturating_add(1);
+                .ok_or_else(|| LoadError(format!("the dead-letter queue {name} is missing")))?;
+            managed.dead_letter_sources = managed.dead_letter_sources.saturating_add(1);
         }
-        let lanes: Vec<_> = self
-            .lanes
+        let message_groups: Vec<_> = self
+            .message_groups
             .iter()
-            .map(|(id, lane)| (*id, lane.tube, lane.key.clone()))
+            .map(|(id, message_group)| (*id, message_group.tube, message_group.key.clone()))
             .collect();
-        for (id, tube, key) in lanes {
+        for (id, tube, key) in message_groups {
             let managed = self
                 .managed_mut(tube)
-                .ok_or_else(|| BadImage(format!("the key {key:?} does not belong to a queue")))?;
-            ensure(managed.keys.insert(key.clone(), id).is_none(), || {
-                format!("the key {key:?} has two message groups")
-            })?;
+                .ok_or_else(|| LoadError(format!("the key {key:?} does not belong to a queue")))?;
+            ensure(
+                managed.message_group_ids.insert(key.clone(), id).is_none(),
+                || format!("the key {key:?} has two message groups"),
+            )?;
         }
         Ok(())
     }
 
     /// What lies beside the jobs belongs to one; each lane shows what it showed. Called when all jobs are
     /// in order.
-    pub(in super::super) fn load_lanes(&mut self) -> Result<(), BadImage> {
-        let dead = self.attributes.iter().filter(|(_, it)| it.death.is_some());
+    pub(in super::super) fn finish_loading_queues(&mut self) -> Result<(), LoadError> {
+        let dead = self
+            .attributes
+            .iter()
+            .filter(|(_, entry)| entry.dead_letter.is_some());
         for job in dead.map(|(job, _)| *job).collect::<Vec<_>>() {
             self.index_dead_letter(job, true);
         }
         for (id, attributes) in &self.attributes {
             let tube = self.jobs.get(*id).map(|job| job.tube);
-            let lane = attributes.lane.and_then(|lane| self.lanes.get(&lane));
+            let message_group = attributes
+                .message_group
+                .and_then(|message_group| self.message_groups.get(&message_group));
             ensure(
                 tube.is_some_and(|tube| self.managed(tube).is_some())
-                    && (attributes.lane.is_none() || lane.map(|lane| lane.tube) == tube),
+                    && (attributes.message_group.is_none()
+                        || message_group.map(|message_group| message_group.tube) == tube),
                 || format!("job {id} has message metadata but is not in a matching queue"),
             )?;
         }
-        self.changed_lanes.clear();
-        self.freed.clear();
-        for tube in std::mem::take(&mut self.changed_turns) {
-            self.show_unkeyed(tube, self.first_unkeyed(tube));
+        self.changed_message_groups.clear();
+        self.queues_to_dispatch.clear();
+        for tube in std::mem::take(&mut self.changed_shared_turns) {
+            self.set_unkeyed_head(tube, self.first_unkeyed(tube));
         }
-        let lanes: Vec<_> = self.lanes.keys().copied().collect();
-        for id in lanes {
-            let Some(lane) = self.lanes.get(&id) else {
+        let message_groups: Vec<_> = self.message_groups.keys().copied().collect();
+        for id in message_groups {
+            let Some(message_group) = self.message_groups.get(&id) else {
                 continue;
             };
-            ensure(lane.messages > 0, || {
-                format!("the key {:?} has no messages", lane.key)
+            ensure(message_group.messages > 0, || {
+                format!("the key {:?} has no messages", message_group.key)
             })?;
-            let (tube, order) = (lane.tube, lane.order);
+            let (tube, order) = (message_group.tube, message_group.order);
             let fair = self
                 .managed(tube)
-                .is_some_and(|managed| managed.queue.policy.per_key.fair);
-            let shown = self.first_of(id).map(|place| match fair {
-                true => Place { order, ..place },
-                false => place,
+                .is_some_and(|managed| managed.config.policy.per_key.fair);
+            let head = self.eligible_head(id).map(|ready_key| match fair {
+                true => ReadyKey { order, ..ready_key },
+                false => ready_key,
             });
-            if let Some(lane) = self.lanes.get_mut(&id) {
-                lane.shown = shown;
+            if let Some(message_group) = self.message_groups.get_mut(&id) {
+                message_group.head = head;
             }
-            self.replace_shown(tube, None, shown);
+            self.replace_head(tube, None, head);
         }
         Ok(())
     }
 
     /// What holds of queues between any two entries.
-    pub(in super::super) fn check_queues(&self) -> Result<(), BadImage> {
+    pub(in super::super) fn check_queues(&self) -> Result<(), LoadError> {
         for (_, tube) in self.tubes.iter() {
             let Some(managed) = &tube.managed else {
                 continue;
             };
             let totals = managed.counters.totals;
-            let came = totals.arrivals();
-            let gone = [
+            let arrivals = totals.arrivals();
+            let accounted_for = [
                 totals.done,
                 totals.dropped,
                 totals.expired,
                 totals.deleted,
                 totals.moved_out,
-                tube.jobs(),
+                tube.job_count(),
             ]
             .into_iter()
             .fold(0, u64::saturating_add);
-            ensure(came == gone, || {
+            ensure(arrivals == accounted_for, || {
                 format!(
-                    "{came} messages entered {}, but {gone} are accounted for",
+                    "{arrivals} messages entered {}, but {accounted_for} are accounted for",
                     tube.name
                 )
             })?;
-            let bucket = managed.counters.bucket;
+            let bucket = managed.counters.token_bucket;
             ensure(
-                bucket.empty_until == Timestamp(0) || managed.queue.policy.rate.is_some(),
+                bucket.empty_until == Timestamp(0) || managed.config.policy.rate.is_some(),
                 || {
                     format!(
                         "the queue {} waits for rate-limit tokens but has no rate limit",

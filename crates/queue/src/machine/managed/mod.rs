@@ -1,26 +1,26 @@
 //! Managed queues: tubes with a policy. Nothing here is ever asked about a tube without one.
 
-mod act;
 mod activity;
-mod archive;
 mod arrival_order;
-mod blame;
+mod bulk;
+mod configure;
 mod counters;
 mod dead_letters;
+mod dedup;
 mod delete;
 mod deliver;
 pub(super) mod digest;
 mod documents;
 mod expiry;
 mod fail;
-mod lane;
+mod faults;
+mod history;
 mod load;
-mod memo;
 mod memory;
-mod queue;
-mod read;
-mod record;
-mod retain;
+mod message_group;
+mod query;
+mod report;
+mod retention;
 mod send;
 mod settle;
 mod shared_turn;
@@ -34,116 +34,116 @@ use trellis_types::{
     seeded::{Bug, planted},
 };
 
-use super::{Machine, jobs::Place};
+use super::{Machine, jobs::ReadyKey};
 use crate::{
     TubeId,
-    managed::{Counters, History, LaneId, Queue, Span},
+    managed::{Counters, MessageGroupId, QueueConfig, Resolution, TimeSeries},
 };
 
-use archive::Archive;
 use arrival_order::ArrivalOrder;
-pub(super) use blame::Abandonment;
-pub(super) use dead_letters::DeadLetters;
-pub(super) use documents::Documents;
+pub(super) use dead_letters::DeadLetterIndex;
+pub(super) use dedup::DedupTable;
+pub(super) use documents::DocumentTable;
 use expiry::AgeIndex;
 pub(super) use fail::Failure;
-pub(super) use lane::Lane;
-pub(super) use load::{LoadingQueues, is_lease};
-pub(super) use memo::Memos;
-pub(super) use memory::HOLDER_BYTES;
-pub use read::{Cursor, Messages};
-pub(super) use record::Report;
-pub(super) use settle::Departure;
+pub(super) use faults::AbandonReason;
+use history::QueueHistory;
+pub(super) use load::{PendingQueueRows, is_lease};
+pub(super) use memory::PULL_WORKER_BYTES;
+pub(super) use message_group::MessageGroup;
+pub use query::{MessageCursor, MessageViewPage};
+pub(super) use report::EntryReport;
+pub(super) use settle::RemovalReason;
 pub(super) use shared_turn::UNKEYED;
 
 /// What a queue has beside its tube.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Managed {
-    pub(super) queue: Queue,
+pub(super) struct ManagedQueue {
+    pub(super) config: QueueConfig,
     pub(super) counters: Counters,
-    pub(super) past: Past,
-    pub(super) archive: Archive,
+    pub(super) stats: QueueStats,
+    pub(super) history: QueueHistory,
     /// The lanes of its keys, as long as they have messages.
-    pub(super) keys: BTreeMap<String, LaneId>,
+    pub(super) message_group_ids: BTreeMap<String, MessageGroupId>,
     /// All ready messages that have a key. The first of a lane stands among the tube's ready ones, too,
     /// while the lane is open.
-    pub(super) keyed: BTreeSet<(LaneId, Place)>,
+    pub(super) keyed_ready: BTreeSet<(MessageGroupId, ReadyKey)>,
     /// How many lanes show a message there.
-    pub(super) shown: usize,
-    pub(super) by_arrival: ArrivalOrder,
+    pub(super) head_count: usize,
+    pub(super) arrival_order: ArrivalOrder,
     /// Whether ready messages without a key are in `keyed`, under [`UNKEYED`].
     pub(super) shares_turn: bool,
     /// The one of those that may be delivered.
-    pub(super) unkeyed_shown: Option<Place>,
+    pub(super) unkeyed_head: Option<ReadyKey>,
     /// From level 4, if it has a retention period.
-    pub(super) ages: Option<AgeIndex>,
+    pub(super) age_index: Option<AgeIndex>,
     /// How many queues have it as their dead-letter queue.
-    pub(super) feeders: u32,
+    pub(super) dead_letter_sources: u32,
 }
 
 /// The past in all spans.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Past {
-    minutes: History,
-    hours: History,
-    days: History,
+pub(super) struct QueueStats {
+    minutes: TimeSeries,
+    hours: TimeSeries,
+    days: TimeSeries,
 }
 
-impl Past {
-    pub(super) fn of(&self, span: Span) -> &History {
-        match span {
-            Span::Minute => &self.minutes,
-            Span::Hour => &self.hours,
-            Span::Day => &self.days,
+impl QueueStats {
+    pub(super) fn series(&self, resolution: Resolution) -> &TimeSeries {
+        match resolution {
+            Resolution::Minute => &self.minutes,
+            Resolution::Hour => &self.hours,
+            Resolution::Day => &self.days,
         }
     }
 
-    pub(super) fn of_mut(&mut self, span: Span) -> &mut History {
-        match span {
-            Span::Minute => &mut self.minutes,
-            Span::Hour => &mut self.hours,
-            Span::Day => &mut self.days,
+    pub(super) fn series_mut(&mut self, resolution: Resolution) -> &mut TimeSeries {
+        match resolution {
+            Resolution::Minute => &mut self.minutes,
+            Resolution::Hour => &mut self.hours,
+            Resolution::Day => &mut self.days,
         }
     }
 }
 
-impl Managed {
-    pub(super) fn new(queue: Queue) -> Self {
+impl ManagedQueue {
+    pub(super) fn new(config: QueueConfig) -> Self {
         Self {
-            queue,
+            config,
             counters: Counters::default(),
-            past: Past::default(),
-            archive: Archive::default(),
-            keys: BTreeMap::new(),
-            keyed: BTreeSet::new(),
-            shown: 0,
-            by_arrival: ArrivalOrder::default(),
+            stats: QueueStats::default(),
+            history: QueueHistory::default(),
+            message_group_ids: BTreeMap::new(),
+            keyed_ready: BTreeSet::new(),
+            head_count: 0,
+            arrival_order: ArrivalOrder::default(),
             shares_turn: false,
-            unkeyed_shown: None,
-            ages: None,
-            feeders: 0,
+            unkeyed_head: None,
+            age_index: None,
+            dead_letter_sources: 0,
         }
     }
 
     /// Whether its limits let nothing start now, with so many messages in flight.
-    pub(super) fn is_held_back(&self, in_flight: u64) -> bool {
-        let policy = &self.queue.policy;
-        self.queue.deleting
-            || self.counters.bucket.empty_until != Timestamp(0)
+    pub(super) fn is_delivery_blocked(&self, in_flight: u64) -> bool {
+        let policy = &self.config.policy;
+        self.config.deleting
+            || self.counters.token_bucket.empty_until != Timestamp(0)
             || policy
                 .concurrency
-                .is_some_and(|most| in_flight >= u64::from(most))
+                .is_some_and(|limit| in_flight >= u64::from(limit))
                 && !planted(Bug::ConcurrencyIgnored)
     }
 }
 
 impl Machine {
     /// The queue that this tube is, if it is one.
-    pub(super) fn managed(&self, tube: TubeId) -> Option<&Managed> {
+    pub(super) fn managed(&self, tube: TubeId) -> Option<&ManagedQueue> {
         self.tubes.get(tube)?.managed.as_deref()
     }
 
-    pub(super) fn managed_mut(&mut self, tube: TubeId) -> Option<&mut Managed> {
+    pub(super) fn managed_mut(&mut self, tube: TubeId) -> Option<&mut ManagedQueue> {
         self.tubes.get_mut(tube)?.managed.as_deref_mut()
     }
 
@@ -159,14 +159,14 @@ impl Machine {
         for tube in queues.map(|(id, _)| id).collect::<Vec<_>>() {
             self.reindex_unkeyed(tube);
             if self.is_fifo(tube) {
-                self.look_at_all_lanes(tube);
+                self.invalidate_all_heads(tube);
             }
         }
     }
 
     /// The queue of this name, if there is one.
     pub(super) fn queue_named(&self, name: &TubeName) -> Option<TubeId> {
-        let tube = *self.names.get(name)?;
+        let tube = *self.tube_ids.get(name)?;
         self.managed(tube).map(|_| tube)
     }
 
@@ -178,11 +178,11 @@ impl Machine {
 
     /// Serves those who wait for what a command or an event has freed without making anything ready: a
     /// place in flight, a turn, a token.
-    pub(super) fn serve_freed(&mut self, out: &mut crate::Outcome) {
-        self.expire_returned(out);
-        while let Some(tube) = self.freed.pop_first() {
-            self.offer(tube, out);
+    pub(super) fn dispatch_pending_queues(&mut self, out: &mut crate::Outcome) {
+        self.expire_returned_messages(out);
+        while let Some(tube) = self.queues_to_dispatch.pop_first() {
+            self.dispatch(tube, out);
         }
-        self.show_lanes();
+        self.refresh_heads();
     }
 }

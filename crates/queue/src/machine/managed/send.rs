@@ -10,123 +10,145 @@ use trellis_types::{
 
 use super::{
     super::{Machine, put::NewJob},
-    counters::operations,
-    dead_letters::BY_NAME,
-    memo::weight_of as weight_of_memo,
-    memory::{Purpose, TRAILER_BYTES, attribute_bytes, lane_bytes, message_bytes},
+    counters::metered_operations,
+    dead_letters::SOURCE_BY_NAME,
+    dedup::record_weight as dedup_weight,
+    memory::{MemoryPurpose, TRAILER_BYTES, attribute_bytes, message_bytes, message_group_bytes},
     timeout::FOLLOWS_QUEUE,
 };
 use crate::{
     JobState, Key, Outcome, TubeId,
     managed::{
-        Arrival, Attributes, Death, Dedup, DedupMode, Imported, Memo, Message, Order, Refusal,
-        Remembered, Send, Sent, Told,
+        Arrival, Attributes, DeadLetterInfo, Dedup, DedupItem, DedupMode, DedupRecord,
+        ImportedState, ManagedReply, Message, QueueError, QueuePosition, SendCommand, SendOutcome,
     },
 };
 
 /// How long a send is remembered by its name, in milliseconds.
-const REQUEST_MS: u64 = trellis_types::limits::IDEMPOTENCY_WINDOW_MS;
+const SEND_DEDUP_WINDOW_MS: u64 = trellis_types::limits::IDEMPOTENCY_WINDOW_MS;
 
 impl Machine {
     /// Takes each message in or refuses it. A repeated request gets the ids that the first one got, and
     /// tries again what was refused.
-    pub(in super::super) fn send(&mut self, send: &Send, out: &mut Outcome) -> Told {
-        let Some(tube) = self.queue_named(&send.tube) else {
-            return Told::Refused(self.without_queue(&send.tube));
+    pub(in super::super) fn send(
+        &mut self,
+        command: &SendCommand,
+        out: &mut Outcome,
+    ) -> ManagedReply {
+        let Some(tube) = self.queue_named(&command.tube) else {
+            return ManagedReply::Refused(self.missing_queue_error(&command.tube));
         };
-        self.forget_ended(send.messages.len().saturating_add(1).saturating_mul(2));
-        let name = send.request.map(|request| self.request_name(tube, request));
-        let known = name.and_then(|(name, _)| self.memo(name));
-        if let (Some(known), Some((_, fingerprint))) = (known, name)
-            && known.fingerprint != fingerprint
+        self.remove_expired_dedup(command.messages.len().saturating_add(1).saturating_mul(2));
+        let dedup_key = command
+            .idempotency_key
+            .map(|request| self.request_dedup_key(tube, request));
+        let existing = dedup_key.and_then(|(dedup_key, _)| self.dedup_record(dedup_key));
+        if let (Some(existing), Some((_, fingerprint))) = (existing, dedup_key)
+            && existing.fingerprint != fingerprint
         {
-            return Told::Refused(Refusal::KeyReused);
+            return ManagedReply::Refused(QueueError::KeyReused);
         }
-        let mut taken = known.map(|memo| memo.messages.clone()).unwrap_or_default();
-        if name.is_some()
-            && known.is_none()
-            && !self.has_memory(1, JOB_MEMORY_BYTES, Purpose::Growth)
+        let mut accepted = existing
+            .map(|record| record.messages.clone())
+            .unwrap_or_default();
+        if dedup_key.is_some()
+            && existing.is_none()
+            && !self.has_memory(1, JOB_MEMORY_BYTES, MemoryPurpose::Growth)
         {
-            return Told::Refused(Refusal::MemoryFull);
+            return ManagedReply::Refused(QueueError::MemoryFull);
         }
 
         // Accepting a later message of an ordered key would let it overtake the retry of a refused one.
         let keeps_order = self.at_level_4() && self.is_fifo(tube);
         let mut refused_keys = BTreeMap::new();
-        let mut sent = Vec::with_capacity(send.messages.len());
-        for (place, message) in (0_u32..).zip(&send.messages) {
-            let before = taken.iter().find(|taken| taken.place == place).copied();
+        let mut outcomes = Vec::with_capacity(command.messages.len());
+        for (index, message) in (0_u32..).zip(&command.messages) {
+            let earlier = accepted
+                .iter()
+                .find(|accepted| accepted.index == index)
+                .copied();
             let key = message.key.as_ref().filter(|_| keeps_order);
-            let outcome = match before {
-                Some(before) if before.duplicate => Sent::Duplicate(before.job),
-                Some(before) => Sent::New(before.job),
+            let outcome = match earlier {
+                Some(earlier) if earlier.duplicate => SendOutcome::Duplicate(earlier.job),
+                Some(earlier) => SendOutcome::New(earlier.job),
                 None => match key.and_then(|key| refused_keys.get(key)) {
-                    Some(refusal) => Sent::Refused(*refusal),
+                    Some(error) => SendOutcome::Refused(*error),
                     None => self.send_one(tube, message, out),
                 },
             };
-            if let (Some(key), Sent::Refused(refusal)) = (key, outcome) {
-                refused_keys.insert(key, refusal);
+            if let (Some(key), SendOutcome::Refused(error)) = (key, outcome) {
+                refused_keys.insert(key, error);
             }
-            if let (None, Sent::New(job) | Sent::Duplicate(job)) = (before, outcome) {
-                taken.push(Remembered {
-                    place,
+            if let (None, SendOutcome::New(job) | SendOutcome::Duplicate(job)) = (earlier, outcome)
+            {
+                accepted.push(DedupItem {
+                    index,
                     job,
                     attempt: 0,
-                    duplicate: matches!(outcome, Sent::Duplicate(_)),
+                    duplicate: matches!(outcome, SendOutcome::Duplicate(_)),
                 });
             }
-            sent.push(outcome);
+            outcomes.push(outcome);
         }
-        if let Some((name, fingerprint)) = name
-            && !taken.is_empty()
+        if let Some((dedup_key, fingerprint)) = dedup_key
+            && !accepted.is_empty()
             && !planted(Bug::RequestForgotten)
         {
-            self.remember(
-                name,
-                Memo {
+            self.insert_dedup(
+                dedup_key,
+                DedupRecord {
                     fingerprint,
-                    until: self.meta.now.after_ms(REQUEST_MS),
-                    messages: taken,
-                    waits: None,
+                    expires_at: self.meta.now.after_ms(SEND_DEDUP_WINDOW_MS),
+                    messages: accepted,
+                    waiter: None,
                 },
             );
         }
-        Told::Sent(sent)
+        ManagedReply::Sent(outcomes)
     }
 
     /// Whether `send` repeats a request whose idempotency key is still remembered.
-    pub fn is_repeated_send(&self, send: &Send) -> bool {
-        let known = self.queue_named(&send.tube).zip(send.request);
-        known.is_some_and(|(tube, request)| self.memo(self.request_name(tube, request).0).is_some())
+    pub fn is_repeated_send(&self, command: &SendCommand) -> bool {
+        let keyed_request = self.queue_named(&command.tube).zip(command.idempotency_key);
+        keyed_request.is_some_and(|(tube, request)| {
+            self.dedup_record(self.request_dedup_key(tube, request).0)
+                .is_some()
+        })
     }
 
-    pub(super) fn send_one(&mut self, tube: TubeId, message: &Message, out: &mut Outcome) -> Sent {
+    pub(super) fn send_one(
+        &mut self,
+        tube: TubeId,
+        message: &Message,
+        out: &mut Outcome,
+    ) -> SendOutcome {
         let dedup = message
             .dedup
-            .map(|dedup| (self.memo_name(tube, dedup.hash), dedup));
-        if let Some((name, _)) = dedup
+            .map(|dedup| (self.dedup_key(tube, dedup.hash), dedup));
+        if let Some((hash, _)) = dedup
             && !planted(Bug::DuplicateTaken)
-            && let Some(first) = self.memo(name).and_then(|memo| memo.messages.first())
+            && let Some(first) = self
+                .dedup_record(hash)
+                .and_then(|record| record.messages.first())
         {
             let first = first.job;
-            self.count(tube, |totals| {
+            self.update_totals(tube, |totals| {
                 totals.duplicates = totals.duplicates.saturating_add(1);
             });
-            return Sent::Duplicate(first);
+            return SendOutcome::Duplicate(first);
         }
         let body_bytes = u32::try_from(message.body.len()).unwrap_or(u32::MAX);
         let imported = message.imported.as_deref().filter(|_| self.at_level_3());
         let is_plain =
             message.key.is_none() && message.labels.is_empty() && message.dedup.is_none();
-        match self.admits(tube, body_bytes) {
-            Err(Refusal::OperationsLimit)
-                if imported.is_some() && self.has_capacity(body_bytes) => {}
+        match self.check_admission(tube, body_bytes) {
+            Err(QueueError::OperationsLimit)
+                if imported.is_some() && self.has_capacity_for_message(body_bytes) => {}
             // As in earlier releases, only a plain message is refused with `StorageLow` for lack of memory.
-            Err(Refusal::StorageLow) if !is_plain && self.is_memory_full() => {
-                return Sent::Refused(Refusal::MemoryFull);
+            Err(QueueError::StorageLow) if !is_plain && self.is_memory_full() => {
+                return SendOutcome::Refused(QueueError::MemoryFull);
             }
-            Err(refusal) => return Sent::Refused(refusal),
+            Err(error) => return SendOutcome::Refused(error),
             Ok(()) => {}
         }
         let trailer_bytes = match self.at_level_3() {
@@ -135,43 +157,52 @@ impl Machine {
         };
         let attributes = Attributes {
             labels: message.labels.clone(),
-            dedup: dedup.map(|(name, dedup)| (name, dedup.mode)),
+            dedup: dedup.map(|(hash, dedup)| (hash, dedup.mode)),
             ..Attributes::default()
         };
-        let extras = weight_of(&attributes).saturating_add(2);
+        let weight_needed = attributes_weight(&attributes).saturating_add(2);
         let bytes = message_bytes()
             .saturating_add(attribute_bytes(&attributes))
-            .saturating_add(message.key.as_deref().map_or(0, lane_bytes))
+            .saturating_add(message.key.as_deref().map_or(0, message_group_bytes))
             .saturating_add(dedup.map_or(0, |_| JOB_MEMORY_BYTES))
             .saturating_add(if trailer_bytes > 0 { TRAILER_BYTES } else { 0 });
-        if (!is_plain || trailer_bytes > 0) && !self.has_memory(extras, bytes, Purpose::Growth) {
-            return Sent::Refused(Refusal::MemoryFull);
+        if (!is_plain || trailer_bytes > 0)
+            && !self.has_memory(weight_needed, bytes, MemoryPurpose::Growth)
+        {
+            return SendOutcome::Refused(QueueError::MemoryFull);
         }
 
         let id = JobId(self.meta.next_job);
         self.add_trailer(id, trailer_bytes);
         if !is_plain {
-            let lane = message
+            let message_group = message
                 .key
                 .as_ref()
-                .and_then(|key| self.open_lane(tube, key));
-            self.touch(Key::Attributes(id));
-            let weight = weight_of(&attributes);
-            self.counts.extras = self.counts.extras.saturating_add(weight);
-            let attributes = Box::new(Attributes { lane, ..attributes });
-            self.resize(0, attribute_bytes(&attributes));
+                .and_then(|key| self.get_or_create_message_group(tube, key));
+            self.mark_dirty(Key::Attributes(id));
+            let weight = attributes_weight(&attributes);
+            self.counts.extra_job_equivalents =
+                self.counts.extra_job_equivalents.saturating_add(weight);
+            let attributes = Box::new(Attributes {
+                message_group,
+                ..attributes
+            });
+            self.account_memory(0, attribute_bytes(&attributes));
             self.attributes.insert(id, attributes);
         }
-        if let Some((name, dedup)) = dedup {
-            self.remember_message(name, dedup, id);
+        if let Some((hash, dedup)) = dedup {
+            self.insert_message_dedup(hash, dedup, id);
         }
-        let order = self.order_number(tube, message.order);
-        let in_turn = message.in_turn && !planted(Bug::KeyDelayIgnored);
-        let state = match imported.is_some_and(|it| it.buried) {
+        let order = self.order_number(tube, message.position);
+        let keeps_key_order = message.keeps_key_order && !planted(Bug::KeyDelayIgnored);
+        let state = match imported.is_some_and(|import| import.buried) {
             true => JobState::Buried {
-                sequence: self.take_sequence(),
+                sequence: self.allocate_sequence(),
             },
-            false => match in_turn.then(|| self.last_delay_of_key(id)).flatten() {
+            false => match keeps_key_order
+                .then(|| self.last_delay_in_message_group(id))
+                .flatten()
+            {
                 // Also if that time has passed: the earlier message may still wait for its timer.
                 Some(until) => JobState::Delayed {
                     until: until.max(self.meta.now.after_ms(message.delay_ms)),
@@ -185,36 +216,38 @@ impl Machine {
         let own_ttr = message.ttr.filter(|_| self.at_level_4());
         let ttr = match self.at_level_3() {
             true => own_ttr
-                .or(imported.and_then(|it| it.timeout))
+                .or(imported.and_then(|import| import.timeout))
                 .unwrap_or(FOLLOWS_QUEUE),
             false => self.processing_timeout(tube),
         };
         let delay = Seconds(u32::try_from(message.delay_ms.div_ceil(1_000)).unwrap_or(u32::MAX));
-        let new = NewJob {
+        let new_job = NewJob {
             tube,
             priority: message.priority,
             order,
             state,
             delay,
             ttr,
-            reserves: imported.map_or(0, |it| it.attempts),
+            reserves: imported.map_or(0, |import| import.attempts),
             body: &message.body,
         };
-        self.take_in(new, out);
+        self.create_job(new_job, out);
         if imported.is_some() {
             // It was metered when it was first sent, and must not use up the producers' quota.
-            self.count(tube, |totals| {
-                totals.operations = totals.operations.saturating_sub(operations(body_bytes))
+            self.update_totals(tube, |totals| {
+                totals.operations = totals
+                    .operations
+                    .saturating_sub(metered_operations(body_bytes))
             });
         }
-        Sent::New(id)
+        SendOutcome::New(id)
     }
 
-    fn import_failures(&mut self, id: JobId, imported: &Imported, delay_ms: u64) {
-        if imported.failures == 0 && imported.error.is_empty() && imported.death.is_none() {
+    fn import_failures(&mut self, id: JobId, imported: &ImportedState, delay_ms: u64) {
+        if imported.failures == 0 && imported.error.is_empty() && imported.dead_letter.is_none() {
             return;
         }
-        let (now, sequence) = (self.meta.now, self.take_sequence());
+        let (now, sequence) = (self.meta.now, self.allocate_sequence());
         let attributes = self.attributes_mut(id);
         attributes.failures = imported.failures;
         attributes.error.clone_from(&imported.error);
@@ -222,19 +255,22 @@ impl Machine {
             at: now.after_ms(delay_ms),
             sequence,
         });
-        attributes.death = imported.death.as_ref().map(|death| Death {
-            queue: death.queue.clone(),
-            tube: BY_NAME,
-            reason: death.reason,
-            at: now.before_ms(death.age_ms),
-            failures: death.failures,
-            attempt: imported.attempts,
-        });
+        attributes.dead_letter = imported
+            .dead_letter
+            .as_ref()
+            .map(|dead_letter| DeadLetterInfo {
+                queue: dead_letter.queue.clone(),
+                tube: SOURCE_BY_NAME,
+                reason: dead_letter.reason,
+                at: now.before_ms(dead_letter.age_ms),
+                failures: dead_letter.failures,
+                attempt: imported.attempts,
+            });
     }
 
     /// Counts a new message of a queue. Its order number: the one that was asked for; else its id, unless
     /// moves or turns have used up the numbers that far.
-    pub(in super::super) fn sent(
+    pub(in super::super) fn on_job_inserted(
         &mut self,
         tube: TubeId,
         job: JobId,
@@ -246,13 +282,15 @@ impl Machine {
         };
         let needs_number = match self.at_level_3() {
             true => managed.counters.last_order >= job.0,
-            false => managed.queue.policy.per_key.fair && self.lane_of(job).is_none(),
+            false => managed.config.policy.per_key.fair && self.message_group_of(job).is_none(),
         };
-        self.count(tube, |totals| {
+        self.update_totals(tube, |totals| {
             totals.sent = totals.sent.saturating_add(1);
-            totals.operations = totals.operations.saturating_add(operations(body_bytes));
+            totals.operations = totals
+                .operations
+                .saturating_add(metered_operations(body_bytes));
         });
-        self.look_at_age(tube);
+        self.schedule_retention_check(tube);
         match order {
             Some(order) => order,
             None if needs_number => self.next_order(tube),
@@ -261,103 +299,117 @@ impl Machine {
     }
 
     /// Whether a queue takes another message of this length; a plain tube always does.
-    pub(in super::super) fn admits(&self, tube: TubeId, body_bytes: u32) -> Result<(), Refusal> {
+    pub(in super::super) fn check_admission(
+        &self,
+        tube: TubeId,
+        body_bytes: u32,
+    ) -> Result<(), QueueError> {
         let Some(managed) = self.managed(tube) else {
             return Ok(());
         };
-        self.fits(tube, 1, body_bytes.into())?;
-        let policy = &managed.queue.policy;
-        let is_over = policy.operations_per_day.is_some_and(|most| {
+        self.check_queue_limits(tube, 1, body_bytes.into())?;
+        let policy = &managed.config.policy;
+        let exceeds_quota = policy.operations_per_day.is_some_and(|limit| {
             let today = self.operations_today(tube, self.meta.now);
-            today.saturating_add(operations(body_bytes)) > most
+            today.saturating_add(metered_operations(body_bytes)) > limit
         });
-        if is_over {
-            Err(Refusal::OperationsLimit)
-        } else if !self.has_capacity(body_bytes) {
-            Err(Refusal::StorageLow)
+        if exceeds_quota {
+            Err(QueueError::OperationsLimit)
+        } else if !self.has_capacity_for_message(body_bytes) {
+            Err(QueueError::StorageLow)
         } else {
             Ok(())
         }
     }
 
     /// Whether the cluster has memory and storage for another message of this length.
-    fn has_capacity(&self, body_bytes: u32) -> bool {
-        self.has_room(body_bytes) && self.has_bytes(message_bytes(), Purpose::Growth)
+    fn has_capacity_for_message(&self, body_bytes: u32) -> bool {
+        self.can_accept_job(body_bytes)
+            && self.has_free_bytes(message_bytes(), MemoryPurpose::Growth)
     }
 
     /// Whether a queue is open and its size limits allow so many more messages and bytes.
-    pub(super) fn fits(&self, tube: TubeId, messages: u64, bytes: u64) -> Result<(), Refusal> {
+    pub(super) fn check_queue_limits(
+        &self,
+        tube: TubeId,
+        messages: u64,
+        bytes: u64,
+    ) -> Result<(), QueueError> {
         let Some((tube, managed)) = self.tubes.get(tube).zip(self.managed(tube)) else {
             return Ok(());
         };
-        let policy = &managed.queue.policy;
-        let exceeds = |most: Option<u64>, used: u64, more| {
-            most.is_some_and(|most| used.saturating_add(more) > most)
+        let policy = &managed.config.policy;
+        let exceeds = |limit: Option<u64>, used: u64, added| {
+            limit.is_some_and(|limit| used.saturating_add(added) > limit)
         };
         if policy.closed {
-            Err(Refusal::Closed)
-        } else if exceeds(policy.messages_max, tube.jobs(), messages)
+            Err(QueueError::Closed)
+        } else if exceeds(policy.messages_max, tube.job_count(), messages)
             || exceeds(policy.bytes_max, tube.bytes, bytes)
         {
-            Err(Refusal::QueueFull)
+            Err(QueueError::QueueFull)
         } else {
             Ok(())
         }
     }
 
     /// Why a send of a body of this length would be refused now, if it would.
-    pub fn send_refusal(&self, name: &TubeName, body_bytes: u32) -> Option<Refusal> {
+    pub fn send_error(&self, name: &TubeName, body_bytes: u32) -> Option<QueueError> {
         match self.queue_named(name) {
-            Some(tube) => self.admits(tube, body_bytes).err(),
-            None => Some(Refusal::NoQueue),
+            Some(tube) => self.check_admission(tube, body_bytes).err(),
+            None => Some(QueueError::NoQueue),
         }
     }
 
     /// Why so many messages and bytes could not be moved into a queue now, if they could not.
-    pub fn move_refusal(&self, name: &TubeName, messages: u64, bytes: u64) -> Option<Refusal> {
-        self.fits(self.queue_named(name)?, messages, bytes).err()
+    pub fn move_error(&self, name: &TubeName, messages: u64, bytes: u64) -> Option<QueueError> {
+        self.check_queue_limits(self.queue_named(name)?, messages, bytes)
+            .err()
     }
 
     /// The order number of a place in a queue; `None` is the one that the message has by itself.
-    pub(super) fn order_number(&mut self, tube: TubeId, order: Order) -> Option<u64> {
-        match order {
-            Order::Own => None,
-            Order::Back => Some(self.next_order(tube)),
+    pub(super) fn order_number(&mut self, tube: TubeId, position: QueuePosition) -> Option<u64> {
+        match position {
+            QueuePosition::Default => None,
+            QueuePosition::Back => Some(self.next_order(tube)),
             // Before all that were given out so, and behind every other.
-            Order::Front => Some((1_u64 << 63).saturating_sub(self.take_sequence())),
+            QueuePosition::Front => Some((1_u64 << 63).saturating_sub(self.allocate_sequence())),
         }
     }
 
-    fn remember_message(&mut self, name: [u64; 2], dedup: Dedup, job: JobId) {
-        let until = match dedup.mode {
+    fn insert_message_dedup(&mut self, hash: [u64; 2], dedup: Dedup, job: JobId) {
+        let expires_at = match dedup.mode {
             DedupMode::Window | DedupMode::FullWindow => self.meta.now.after_ms(dedup.window_ms),
             DedupMode::UntilStarted | DedupMode::UntilDone => trellis_types::Timestamp(u64::MAX),
         };
-        let first = Remembered {
-            place: 0,
+        let first = DedupItem {
+            index: 0,
             job,
             attempt: 0,
             duplicate: false,
         };
-        let memo = Memo {
+        let record = DedupRecord {
             fingerprint: 0,
-            until,
+            expires_at,
             messages: vec![first],
-            waits: None,
+            waiter: None,
         };
-        debug_assert!(weight_of_memo(&memo) == 1, "one message weighs one");
-        self.remember(name, memo);
+        debug_assert!(
+            dedup_weight(&record) == 1,
+            "a record of one message has weight 1"
+        );
+        self.insert_dedup(hash, record);
     }
 }
 
 /// What the attributes of a message weigh, in ready jobs. What changes later plays no part.
-pub(super) fn weight_of(attributes: &Attributes) -> u64 {
-    let text = attributes
+pub(super) fn attributes_weight(attributes: &Attributes) -> u64 {
+    let label_bytes = attributes
         .labels
         .iter()
         .fold(0_usize, |sum, (name, value)| {
             sum.saturating_add(name.len()).saturating_add(value.len())
         });
-    let text = u64::try_from(text).unwrap_or(u64::MAX);
-    1_u64.saturating_add(text / 128)
+    let label_bytes = u64::try_from(label_bytes).unwrap_or(u64::MAX);
+    1_u64.saturating_add(label_bytes / 128)
 }

@@ -7,21 +7,21 @@ use trellis_types::{
 };
 
 use super::{
-    super::{Machine, jobs::Standing},
-    counters::operations,
+    super::{Machine, jobs::PackedState},
+    counters::metered_operations,
     fail::Failure,
 };
 use crate::{
     Outcome, TubeId,
     managed::{
-        AttemptOutcome, DedupMode, End, ExitReason, Reason, Refusal, Settle, Settled, Settling,
-        Told,
+        AttemptOutcome, DeadLetterReason, DedupMode, Disposition, ExitReason, ManagedReply,
+        QueueError, SettleCommand, SettleOutcome, Settlement,
     },
 };
 
 /// How a message leaves for good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Departure {
+pub(in super::super) enum RemovalReason {
     /// A worker has done it.
     Done,
     /// Somebody deleted it who did not hold it.
@@ -31,108 +31,118 @@ pub(in super::super) enum Departure {
 }
 
 impl Machine {
-    pub(in super::super) fn settle(&mut self, settle: &Settle, out: &mut Outcome) -> Told {
-        let Some(tube) = self.queue_named(&settle.tube) else {
-            return Told::Refused(Refusal::NoQueue);
+    pub(in super::super) fn settle(
+        &mut self,
+        command: &SettleCommand,
+        out: &mut Outcome,
+    ) -> ManagedReply {
+        let Some(tube) = self.queue_named(&command.tube) else {
+            return ManagedReply::Refused(QueueError::NoQueue);
         };
-        let settled = settle
+        let outcomes = command
             .items
             .iter()
             .map(|item| self.settle_one(tube, item, out))
             .collect();
-        Told::Settled(settled)
+        ManagedReply::Settled(outcomes)
     }
 
-    fn settle_one(&mut self, queue: TubeId, item: &Settling, out: &mut Outcome) -> Settled {
+    fn settle_one(&mut self, queue: TubeId, item: &Settlement, out: &mut Outcome) -> SettleOutcome {
         let id = item.job;
-        let Some(tube) = self.reachable(queue, id) else {
-            return Settled::Unknown;
+        let Some(tube) = self.locate_message(queue, id) else {
+            return SettleOutcome::Unknown;
         };
         let Some(job) = self.jobs.get(id) else {
-            return Settled::Unknown;
+            return SettleOutcome::Unknown;
         };
-        let (newest, is_held) = (job.reserves, job.standing == Standing::Reserved);
-        if item.attempt == 0 || item.attempt > newest {
-            return Settled::Unknown;
+        let (latest_attempt, is_in_flight) = (job.reserves, job.state == PackedState::Reserved);
+        if item.attempt == 0 || item.attempt > latest_attempt {
+            return SettleOutcome::Unknown;
         }
         // The caller's permission covers only the deliveries of `queue`, not those of its dead-letter queue.
         if tube != queue && self.at_level_3() {
-            let death = self.attributes.get(&id).and_then(|it| it.death.as_ref());
-            let is_own = match death.map_or(0, |death| death.attempt) {
-                0 => !is_held || item.attempt < newest,
+            let dead_letter = self
+                .attributes
+                .get(&id)
+                .and_then(|attributes| attributes.dead_letter.as_ref());
+            let is_own = match dead_letter.map_or(0, |dead_letter| dead_letter.attempt) {
+                0 => !is_in_flight || item.attempt < latest_attempt,
                 last => item.attempt <= last,
             };
             if !is_own {
-                return Settled::Unknown;
+                return SettleOutcome::Unknown;
             }
         }
-        if item.attempt < newest && !planted(Bug::OldLeaseSettles) {
-            return Settled::Stale(newest);
+        if item.attempt < latest_attempt && !planted(Bug::OldLeaseSettles) {
+            return SettleOutcome::Stale(latest_attempt);
         }
         let bytes = job.body_bytes;
-        if !is_held {
+        if !is_in_flight {
             // The work is done, so nobody repeats it, also if the message has died meanwhile.
-            if item.end != End::Done {
-                return Settled::Stale(newest);
+            if item.disposition != Disposition::Ack {
+                return SettleOutcome::Stale(latest_attempt);
             }
-            self.meter(tube, bytes);
-            self.depart(id, Departure::Done);
-            return Settled::Late;
+            self.meter_operations(tube, bytes);
+            self.remove_message(id, RemovalReason::Done);
+            return SettleOutcome::Late;
         }
-        if !matches!(item.end, End::Extend(_)) {
-            self.meter(tube, bytes);
+        if !matches!(item.disposition, Disposition::Extend(_)) {
+            self.meter_operations(tube, bytes);
         }
         self.record_settlement(item);
-        match &item.end {
-            End::Done => self.depart(id, Departure::Done),
-            End::Fail { delay_ms, error } => {
+        match &item.disposition {
+            Disposition::Ack => self.remove_message(id, RemovalReason::Done),
+            Disposition::Fail { delay_ms, error } => {
                 let failure = Failure {
                     delay_ms: *delay_ms,
                     error,
                 };
-                self.fail(id, failure, |_| {}, out);
+                self.fail_delivery(id, failure, |_| {}, out);
             }
-            End::Dead { error } => {
+            Disposition::Reject { error } => {
                 error.clone_into(&mut self.attributes_mut(id).error);
-                self.die(id, Reason::Rejected, |_| {}, out);
+                self.dead_letter(id, DeadLetterReason::Rejected, |_| {}, out);
             }
-            End::Extend(timeout) => {
+            Disposition::Extend(timeout) => {
                 let timeout = timeout.0.min(limits::LEASE_SECONDS_MAX);
                 let timeout = match timeout {
-                    0 => self.hold_length(id).unwrap_or_default(),
+                    0 => self.reservation_length(id).unwrap_or_default(),
                     seconds => trellis_types::Seconds(seconds),
                 };
-                self.extend(id, timeout);
+                self.extend_reservation(id, timeout);
             }
-            End::Release {
+            Disposition::Release {
                 delay_ms,
-                order,
+                position,
                 priority,
             } => {
-                let keeps_place = self.is_fifo(tube) && self.lane_of(id).is_some();
-                let order = match keeps_place {
+                let keeps_position = self.is_fifo(tube) && self.message_group_of(id).is_some();
+                let position = match keeps_position {
                     true => None,
-                    false => self.order_number(tube, *order),
+                    false => self.order_number(tube, *position),
                 };
-                let change = |job: &mut super::super::jobs::Job| {
+                let update = |job: &mut super::super::jobs::Job| {
                     job.releases = job.releases.saturating_add(1);
                     job.priority = priority.unwrap_or(job.priority);
-                    job.order = order.unwrap_or(job.order);
+                    job.order = position.unwrap_or(job.order);
                 };
-                self.give_back(id, *delay_ms, change, out);
+                self.requeue(id, *delay_ms, update, out);
             }
         }
-        Settled::Done
+        SettleOutcome::Applied
     }
 
-    fn record_settlement(&mut self, item: &Settling) {
+    fn record_settlement(&mut self, item: &Settlement) {
         let response = item.response.as_ref();
-        let (outcome, error) = match &item.end {
-            End::Extend(_) => return,
-            End::Done => (AttemptOutcome::Done, None),
-            End::Fail { error, .. } => (AttemptOutcome::Failed, Some(error)),
-            End::Dead { error } => (AttemptOutcome::Rejected, Some(error)),
-            End::Release { .. } => (AttemptOutcome::Released, response.map(|it| &it.error)),
+        let (outcome, error) = match &item.disposition {
+            Disposition::Extend(_) => return,
+            Disposition::Ack => (AttemptOutcome::Done, None),
+            Disposition::Fail { error, .. } => (AttemptOutcome::Failed, Some(error)),
+            Disposition::Reject { error } => (AttemptOutcome::Rejected, Some(error)),
+            Disposition::Release { .. } => (
+                AttemptOutcome::Released,
+                response.map(|webhook| &webhook.error),
+            ),
         };
         let status = response.and_then(|response| response.status);
         self.record_response(item.job, outcome, error.map_or("", String::as_str), status);
@@ -140,51 +150,53 @@ impl Machine {
 
     /// The tube in which a message of `queue` lies: that queue, or the one that it fell into when it died
     /// there.
-    pub(super) fn reachable(&self, queue: TubeId, job: JobId) -> Option<TubeId> {
+    pub(super) fn locate_message(&self, queue: TubeId, job: JobId) -> Option<TubeId> {
         let tube = self.jobs.get(job)?.tube;
-        (tube == queue || self.died_in(job) == Some(queue)).then_some(tube)
+        (tube == queue || self.dead_letter_source(job) == Some(queue)).then_some(tube)
     }
 
     /// Ends a message of a queue, and counts how.
-    pub(in super::super) fn depart(&mut self, id: JobId, how: Departure) {
+    pub(in super::super) fn remove_message(&mut self, id: JobId, removal: RemovalReason) {
         let Some(tube) = self.jobs.get(id).map(|job| job.tube) else {
             return;
         };
-        let reason = match how {
-            Departure::Done => ExitReason::Done,
-            Departure::Expired => ExitReason::Expired,
-            Departure::Deleted => {
+        let reason = match removal {
+            RemovalReason::Done => ExitReason::Done,
+            RemovalReason::Expired => ExitReason::Expired,
+            RemovalReason::Deleted => {
                 self.record_attempt(id, AttemptOutcome::Cancelled);
                 ExitReason::Deleted
             }
         };
         self.record_exit(id, reason);
-        self.count(tube, |totals| {
-            let count = match how {
-                Departure::Done => &mut totals.done,
-                Departure::Deleted => &mut totals.deleted,
-                Departure::Expired => &mut totals.expired,
+        self.update_totals(tube, |totals| {
+            let count = match removal {
+                RemovalReason::Done => &mut totals.done,
+                RemovalReason::Deleted => &mut totals.deleted,
+                RemovalReason::Expired => &mut totals.expired,
             };
             *count = count.saturating_add(1);
         });
-        let window = self
+        let is_window_mode = self
             .attributes
             .get(&id)
             .and_then(|attributes| attributes.dedup)
             .is_some_and(|(_, mode)| mode == DedupMode::Window);
         // What was done is remembered for its time; what was not may be sent again.
-        if how == Departure::Deleted {
+        if removal == RemovalReason::Deleted {
             self.clear_dedup(id);
-        } else if how != Departure::Done || !window {
-            self.forget_dedup(id);
+        } else if removal != RemovalReason::Done || !is_window_mode {
+            self.release_dedup(id);
         }
-        self.dismiss(id);
+        self.remove_job(id);
     }
 
     /// One operation for every 64 KiB begun.
-    pub(in super::super) fn meter(&mut self, tube: TubeId, body_bytes: u32) {
-        self.count(tube, |totals| {
-            totals.operations = totals.operations.saturating_add(operations(body_bytes));
+    pub(in super::super) fn meter_operations(&mut self, tube: TubeId, body_bytes: u32) {
+        self.update_totals(tube, |totals| {
+            totals.operations = totals
+                .operations
+                .saturating_add(metered_operations(body_bytes));
         });
     }
 }

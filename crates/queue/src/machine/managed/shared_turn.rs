@@ -1,11 +1,11 @@
 //! In a fair queue, messages without a key take one turn together. They have no lane of their own, which
 //! would cost each of them a row of attributes and subject them to the limits of a key.
 
-use super::super::{Machine, jobs::Place};
-use crate::{Key, TubeId, managed::LaneId};
+use super::super::{Machine, jobs::ReadyKey};
+use crate::{Key, TubeId, managed::MessageGroupId};
 
 /// Stands for "no key" among a queue's keyed messages. Lanes are numbered from 1.
-pub(in super::super) const UNKEYED: LaneId = LaneId(0);
+pub(in super::super) const UNKEYED: MessageGroupId = MessageGroupId(0);
 
 impl Machine {
     /// Moves the ready messages without a key into or out of the shared turn, as policy and level require.
@@ -13,32 +13,34 @@ impl Machine {
         let Some(managed) = self.managed(id) else {
             return;
         };
-        let shares = self.at_level_3() && managed.queue.policy.per_key.fair;
-        if shares == managed.shares_turn {
+        let shares_turn = self.at_level_3() && managed.config.policy.per_key.fair;
+        if shares_turn == managed.shares_turn {
             return;
         }
-        self.show_unkeyed(id, None);
+        self.set_unkeyed_head(id, None);
         let Some(tube) = self.tubes.get_mut(id) else {
             return;
         };
         let Some(managed) = &mut tube.managed else {
             return;
         };
-        managed.shares_turn = shares;
-        if shares {
-            let has_no_key = |place: &Place| {
+        managed.shares_turn = shares_turn;
+        if shares_turn {
+            let has_no_key = |ready_key: &ReadyKey| {
                 self.attributes
-                    .get(&place.job)
-                    .is_none_or(|it| it.lane.is_none())
+                    .get(&ready_key.job)
+                    .is_none_or(|attributes| attributes.message_group.is_none())
             };
             let unkeyed = tube.ready.extract_if(.., has_no_key);
-            managed.keyed.extend(unkeyed.map(|place| (UNKEYED, place)));
-            self.changed_turns.insert(id);
+            managed
+                .keyed_ready
+                .extend(unkeyed.map(|ready_key| (UNKEYED, ready_key)));
+            self.changed_shared_turns.insert(id);
         } else {
             let unkeyed = managed
-                .keyed
-                .extract_if(..(LaneId(1), Place::FIRST), |_| true);
-            tube.ready.extend(unkeyed.map(|(_, place)| place));
+                .keyed_ready
+                .extract_if(..(MessageGroupId(1), ReadyKey::FIRST), |_| true);
+            tube.ready.extend(unkeyed.map(|(_, ready_key)| ready_key));
         }
     }
 
@@ -47,30 +49,33 @@ impl Machine {
         let first = self.first_unkeyed(tube);
         if self
             .managed(tube)
-            .is_none_or(|managed| managed.unkeyed_shown == first)
+            .is_none_or(|managed| managed.unkeyed_head == first)
         {
             return;
         }
-        self.touch(Key::Counters(tube));
+        self.mark_dirty(Key::Counters(tube));
         let order = first.map_or(0, |_| self.next_order(tube));
         if let Some(managed) = self.managed_mut(tube) {
-            managed.counters.unkeyed_turn = order;
+            managed.counters.unkeyed_order = order;
         }
-        self.show_unkeyed(tube, self.first_unkeyed(tube));
+        self.set_unkeyed_head(tube, self.first_unkeyed(tube));
     }
 
     /// The first message of the shared turn, at the place of that turn.
-    pub(super) fn first_unkeyed(&self, tube: TubeId) -> Option<Place> {
+    pub(super) fn first_unkeyed(&self, tube: TubeId) -> Option<ReadyKey> {
         let managed = self.managed(tube)?;
-        let (lane, place) = managed.keyed.first()?;
-        let order = managed.counters.unkeyed_turn;
-        (*lane == UNKEYED).then_some(Place { order, ..*place })
+        let (message_group, ready_key) = managed.keyed_ready.first()?;
+        let order = managed.counters.unkeyed_order;
+        (*message_group == UNKEYED).then_some(ReadyKey {
+            order,
+            ..*ready_key
+        })
     }
 
-    pub(super) fn show_unkeyed(&mut self, tube: TubeId, new: Option<Place>) {
+    pub(super) fn set_unkeyed_head(&mut self, tube: TubeId, new: Option<ReadyKey>) {
         if let Some(managed) = self.managed_mut(tube) {
-            let old = std::mem::replace(&mut managed.unkeyed_shown, new);
-            self.replace_shown(tube, old, new);
+            let old = std::mem::replace(&mut managed.unkeyed_head, new);
+            self.replace_head(tube, old, new);
         }
     }
 }

@@ -12,7 +12,7 @@ impl Machine {
     pub(super) fn processing_timeout(&self, tube: TubeId) -> Seconds {
         let timeout = self
             .managed(tube)
-            .map(|managed| managed.queue.policy.processing_timeout);
+            .map(|managed| managed.config.policy.processing_timeout);
         timeout.unwrap_or_default().max(Seconds(1))
     }
 
@@ -34,8 +34,8 @@ impl Machine {
     }
 
     /// The time by which a hold is extended if the worker names none.
-    pub(in super::super) fn hold_length(&self, id: JobId) -> Option<Seconds> {
-        match self.holds.get(&id)?.length {
+    pub(in super::super) fn reservation_length(&self, id: JobId) -> Option<Seconds> {
+        match self.reservations.get(&id)?.initial_ttr {
             Seconds(0) => self.jobs.get(id).map(|job| self.ttr_of(job)),
             length => Some(length),
         }

@@ -13,14 +13,14 @@ impl Machine {
     /// To be called before the job is admitted.
     pub(super) fn add_trailer(&mut self, job: JobId, bytes: u32) {
         if bytes > 0 {
-            self.resize(0, TRAILER_BYTES);
+            self.account_memory(0, TRAILER_BYTES);
             self.trailers.insert(job, bytes);
         }
     }
 
-    pub(in super::super) fn forget_trailer(&mut self, job: JobId) {
+    pub(in super::super) fn remove_trailer(&mut self, job: JobId) {
         if self.trailers.remove(&job).is_some() {
-            self.resize(TRAILER_BYTES, 0);
+            self.account_memory(TRAILER_BYTES, 0);
         }
     }
 }

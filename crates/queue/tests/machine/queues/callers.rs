@@ -1,66 +1,83 @@
 //! What one caller cannot do to another.
 
-use trellis_queue::managed::Request;
+use trellis_queue::managed::IdempotencyKey;
 
 use super::*;
 
-fn send_as(story: &mut Story, who: SessionId, caller: u64) -> Told {
-    let request = Request {
+fn send_as(fixture: &mut Fixture, session: SessionId, caller: u64) -> ManagedReply {
+    let request = IdempotencyKey {
         hash: [1, 0],
-        scoped: Some([1, caller]),
+        scoped_hash: Some([1, caller]),
         fingerprint: 0,
     };
-    let send = Send {
+    let send = SendCommand {
         tube: name("mail"),
-        request: Some(request),
+        idempotency_key: Some(request),
         messages: vec![message("body")],
     };
-    story.told(who, Command::Send(Box::new(send)))
+    fixture.managed_reply(session, Command::Send(Box::new(send)))
 }
 
 #[test]
-fn idempotency_keys_belong_to_their_caller_once_earlier_ones_have_expired() {
-    let (mut story, ann) = cluster_at(2);
-    story.queue(ann, "mail", twice());
-    let first = send_as(&mut story, ann, 1);
-    assert_eq!(send_as(&mut story, ann, 2), first, "level 2 shares keys");
-    story.set(Setting::FeatureLevel(3));
+fn idempotency_keys_are_scoped_to_the_caller_once_unscoped_records_expire() {
+    let (mut fixture, client) = setup_at_level(2);
+    fixture.configure_queue(client, "mail", two_retries());
+    let first = send_as(&mut fixture, client, 1);
     assert_eq!(
-        send_as(&mut story, ann, 1),
+        send_as(&mut fixture, client, 2),
+        first,
+        "level 2 shares keys"
+    );
+    fixture.set(Setting::FeatureLevel(3));
+    assert_eq!(
+        send_as(&mut fixture, client, 1),
         first,
         "a retry across the upgrade"
     );
 
-    story.at(601);
-    let second = send_as(&mut story, ann, 1);
+    fixture.at(601);
+    let second = send_as(&mut fixture, client, 1);
     assert_ne!(second, first);
-    assert_ne!(send_as(&mut story, ann, 2), second);
-    assert_eq!(send_as(&mut story, ann, 1), second);
+    assert_ne!(send_as(&mut fixture, client, 2), second);
+    assert_eq!(send_as(&mut fixture, client, 1), second);
 }
 
 #[test]
 fn a_delivery_of_the_dead_letter_queue_is_not_settled_through_its_source() {
-    for (level, expected) in [(2, Settled::Done), (3, Settled::Unknown)] {
-        let (mut story, ann) = cluster_at(level);
-        story.queue(ann, "dead", twice());
+    for (level, expected) in [(2, SettleOutcome::Applied), (3, SettleOutcome::Unknown)] {
+        let (mut fixture, client) = setup_at_level(level);
+        fixture.configure_queue(client, "dead", two_retries());
         let policy = Policy {
             dead_letter_queue: Some(name("dead")),
-            ..twice()
+            ..two_retries()
         };
-        story.queue(ann, "mail", policy);
-        let job = story.sends(ann, "mail", message("body"));
-        story.rejects_next(ann, "mail");
-        let lease = story.leases(ann, "dead").expect("the dead letter");
-        assert_eq!(story.settles(ann, "mail", lease, End::Done), expected);
+        fixture.configure_queue(client, "mail", policy);
+        let job = fixture.send_message(client, "mail", message("body"));
+        fixture.reject_next(client, "mail");
+        let lease = fixture.lease_one(client, "dead").expect("the dead letter");
+        assert_eq!(
+            fixture.settle(client, "mail", lease, Disposition::Ack),
+            expected
+        );
         if level == 3 {
-            let deleted = story.acts(ann, "mail", &[job], Action::Delete { held: true });
-            assert_eq!(deleted, Told::Acted(0));
-            story.fails(ann, "dead", lease);
-            assert_eq!(
-                story.settles(ann, "mail", lease, End::Done),
-                Settled::Unknown
+            let deleted = fixture.apply_bulk(
+                client,
+                "mail",
+                &[job],
+                BulkOperation::Delete {
+                    include_in_flight: true,
+                },
             );
-            assert_eq!(story.settles(ann, "dead", lease, End::Done), Settled::Late);
+            assert_eq!(deleted, ManagedReply::BulkApplied(0));
+            fixture.fail_lease(client, "dead", lease);
+            assert_eq!(
+                fixture.settle(client, "mail", lease, Disposition::Ack),
+                SettleOutcome::Unknown
+            );
+            assert_eq!(
+                fixture.settle(client, "dead", lease, Disposition::Ack),
+                SettleOutcome::Late
+            );
         }
     }
 }

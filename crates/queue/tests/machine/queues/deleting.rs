@@ -2,7 +2,7 @@
 
 use trellis_queue::{LeaderCommand, managed::Purge};
 
-use super::{super::story::origin, *};
+use super::{super::fixture::incarnation, *};
 
 fn purge(queue: &str, arrivals: u64) -> Command {
     Command::DropQueue(Box::new(DropQueue {
@@ -16,49 +16,60 @@ fn purge(queue: &str, arrivals: u64) -> Command {
 
 #[test]
 fn a_refused_deletion_changes_nothing() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "failed", twice());
-    story.queue(
-        ann,
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "failed", two_retries());
+    fixture.configure_queue(
+        client,
         "q",
         Policy {
             dead_letter_queue: Some(name("failed")),
-            ..twice()
+            ..two_retries()
         },
     );
-    for (queue, seen, refusal) in [("failed", 1, Refusal::InUse), ("q", 0, Refusal::NotEmpty)] {
-        let job = story.sends(ann, queue, message("kept"));
-        assert_eq!(story.told(ann, purge(queue, seen)), Told::Refused(refusal));
-        assert_eq!(story.at(1).drains(ann, queue), [job]);
+    for (queue, arrivals, error) in [
+        ("failed", 1, QueueError::InUse),
+        ("q", 0, QueueError::NotEmpty),
+    ] {
+        let job = fixture.send_message(client, queue, message("kept"));
+        assert_eq!(
+            fixture.managed_reply(client, purge(queue, arrivals)),
+            ManagedReply::Refused(error)
+        );
+        assert_eq!(fixture.at(1).drain(client, queue), [job]);
     }
 }
 
 #[test]
 fn a_deletion_finishes_without_the_node_that_started_it() {
-    let (mut story, ann) = cluster();
-    let bob = story.person_at(origin(2, 1));
-    story.queue(ann, "q", twice());
-    story.sends_all(ann, "q", vec![of_key("k"); 1_500]);
-    story.sends(
-        ann,
+    let (mut fixture, client) = setup();
+    let worker = fixture.new_session_on(incarnation(2, 1));
+    fixture.configure_queue(client, "q", two_retries());
+    fixture.send_messages(client, "q", vec![keyed_message("k"); 1_500]);
+    fixture.send_message(
+        client,
         "q",
         Message {
             delay_ms: 9_000,
             ..message("later")
         },
     );
-    story.leases(bob, "q").unwrap();
-    assert_eq!(story.told(ann, purge("q", 1_501)), Told::Dropped);
-    story.at(1).leader(LeaderCommand::ExpireOrigin(ann.origin));
-    assert_eq!(story.leases(bob, "q"), None);
+    fixture.lease_one(worker, "q").unwrap();
     assert_eq!(
-        story.sets(bob, "q", twice()),
-        Told::Refused(Refusal::Deleting)
+        fixture.managed_reply(client, purge("q", 1_501)),
+        ManagedReply::QueueDropped
+    );
+    fixture
+        .at(1)
+        .apply_leader_command(LeaderCommand::ExpireIncarnation(client.incarnation));
+    assert_eq!(fixture.lease_one(worker, "q"), None);
+    assert_eq!(
+        fixture.set_queue(worker, "q", two_retries()),
+        ManagedReply::Refused(QueueError::Deleting)
     );
     assert_eq!(
-        story.sends_all(bob, "q", vec![message("late")]),
-        [Sent::Refused(Refusal::Closed)]
+        fixture.send_messages(worker, "q", vec![message("late")]),
+        [SendOutcome::Refused(QueueError::Closed)]
     );
-    assert!(!story.tick().tick().exists("q"));
-    assert_eq!(story.server().job_bytes, 0);
+    assert!(!fixture.tick().tick().tube_exists("q"));
+    assert_eq!(fixture.server().job_bytes, 0);
 }

@@ -3,25 +3,25 @@
 use std::sync::Arc;
 
 use trellis_queue::{
-    Change, Content, LeaderCommand, Machine, Protocol, TimingKind, WorkerInfo,
-    managed::{AttemptOutcome, ExitReason, Record},
+    Change, EntryContent, LeaderCommand, Machine, Protocol, TimingKind, WorkerInfo,
+    managed::{AttemptOutcome, ExitReason, HistoryRecord},
 };
 
 use super::{
-    super::story::{origin, put},
+    super::fixture::{incarnation, put},
     *,
 };
 
-fn keeping(seconds: u32) -> Policy {
+fn with_history(seconds: u32) -> Policy {
     Policy {
         history: Some(Seconds(seconds)),
         retry_delay: Seconds(0),
-        ..twice()
+        ..two_retries()
     }
 }
 
-fn worker(address: &str) -> Arc<WorkerInfo> {
-    WorkerInfo::at(Protocol::Http, address.to_owned())
+fn http_worker(address: &str) -> Arc<WorkerInfo> {
+    WorkerInfo::from_address(Protocol::Http, address.to_owned())
 }
 
 fn reserve(queue: &str) -> Command {
@@ -31,13 +31,17 @@ fn reserve(queue: &str) -> Command {
     }
 }
 
-impl Story {
+impl Fixture {
     /// The records of the last entry.
-    pub(super) fn records(&self) -> Vec<Record> {
-        let records = self.last.changes.iter().filter_map(|change| match change {
-            Change::Record(filed) => Some(filed.record.clone()),
-            _ => None,
-        });
+    pub(super) fn records(&self) -> Vec<HistoryRecord> {
+        let records = self
+            .last_outcome
+            .changes
+            .iter()
+            .filter_map(|change| match change {
+                Change::HistoryRecord(filed) => Some(filed.record.clone()),
+                _ => None,
+            });
         records.collect()
     }
 
@@ -46,62 +50,68 @@ impl Story {
             panic!("not one record: {:?}", self.records());
         };
         let exit = record.exit.as_ref().map(|exit| exit.reason.clone());
-        (record.attempt.as_ref().map(|it| it.outcome), exit)
+        (record.attempt.as_ref().map(|attempt| attempt.outcome), exit)
     }
 
-    fn finishes(&mut self, who: SessionId, queue: &str, body: &str) {
-        self.sends(who, queue, message(body));
-        let lease = self.leases(who, queue).unwrap();
-        self.settles(who, queue, lease, End::Done);
+    fn send_and_ack(&mut self, session: SessionId, queue: &str, body: &str) {
+        self.send_message(session, queue, message(body));
+        let lease = self.lease_one(session, queue).unwrap();
+        self.settle(session, queue, lease, Disposition::Ack);
     }
 
     fn complete_since(&self, queue: &str) -> u64 {
-        self.machine.archive(&name(queue)).unwrap().complete_since.0
+        self.machine.history(&name(queue)).unwrap().complete_since.0
     }
 }
 
 #[test]
 fn each_attempt_is_recorded_with_its_worker_and_times() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "q", keeping(3_600));
-    story.sends(ann, "q", of_key("k"));
-    story.at_ms(400);
-    let named = Pull {
-        worker: Some(worker("10.0.0.1")),
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", with_history(3_600));
+    fixture.send_message(client, "q", keyed_message("k"));
+    fixture.at_ms(400);
+    let with_worker = PullCommand {
+        worker: Some(http_worker("10.0.0.1")),
         ..pull("q", 1)
     };
-    let lease = story.pulls(ann, named)[0];
-    let timing = story.last.timings[0];
+    let lease = fixture.pull_messages(client, with_worker)[0];
+    let timing = fixture.last_outcome.timings[0];
     assert_eq!((timing.kind, timing.ms), (TimingKind::Wait, 400));
-    story.at_ms(650);
-    story.fails(ann, "q", lease);
-    let timing = story.last.timings[0];
+    fixture.at_ms(650);
+    fixture.fail_lease(client, "q", lease);
+    let timing = fixture.last_outcome.timings[0];
     assert_eq!((timing.kind, timing.ms), (TimingKind::Run, 250));
-    let attempt = story.records()[0].attempt.clone().unwrap();
+    let attempt = fixture.records()[0].attempt.clone().unwrap();
     assert_eq!(
         (attempt.number, attempt.started.0, &*attempt.error),
         (1, 400, "no")
     );
-    assert_eq!(attempt.worker, Some(worker("10.0.0.1")));
+    assert_eq!(attempt.worker, Some(http_worker("10.0.0.1")));
 
-    let bob = story.person();
-    story.says(bob, Command::Identify(worker("10.0.0.2")));
-    story.says(bob, reserve("q"));
-    assert!(story.last.timings.is_empty(), "only the first wait counts");
-    story.is_lost(bob);
+    let worker = fixture.new_session();
+    fixture.submit(worker, Command::Identify(http_worker("10.0.0.2")));
+    fixture.submit(worker, reserve("q"));
+    assert!(
+        fixture.last_outcome.timings.is_empty(),
+        "only the first wait counts"
+    );
+    fixture.disconnect(worker);
     assert_eq!(
-        story.only_record(),
+        fixture.only_record(),
         (Some(AttemptOutcome::Disconnected), None)
     );
-    let attempt = story.records()[0].attempt.clone().unwrap();
-    assert_eq!(attempt.worker, Some(worker("10.0.0.2")));
-    assert_eq!(story.machine.waiters(SessionId::default()).count(), 0);
+    let attempt = fixture.records()[0].attempt.clone().unwrap();
+    assert_eq!(attempt.worker, Some(http_worker("10.0.0.2")));
+    assert_eq!(
+        fixture.machine.sessions_from(SessionId::default()).count(),
+        0
+    );
 
-    let lease = story.leases(ann, "q").unwrap();
-    story.fails(ann, "q", lease);
+    let lease = fixture.lease_one(client, "q").unwrap();
+    fixture.fail_lease(client, "q", lease);
     let dropped = (Some(AttemptOutcome::Failed), Some(ExitReason::Dropped));
-    assert_eq!(story.only_record(), dropped);
-    let exit = story.records()[0].exit.clone().unwrap();
+    assert_eq!(fixture.only_record(), dropped);
+    let exit = fixture.records()[0].exit.clone().unwrap();
     assert_eq!(
         (exit.attempts, exit.key.as_deref(), exit.keeps_body),
         (3, Some("k"), true)
@@ -110,106 +120,121 @@ fn each_attempt_is_recorded_with_its_worker_and_times() {
 
 #[test]
 fn the_loss_of_a_node_is_recorded_as_an_interruption() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "q", keeping(3_600));
-    story.sends(ann, "q", message("a"));
-    let far = story.person_at(origin(2, 1));
-    story.says(far, Command::Identify(worker("10.0.0.2")));
-    story.says(far, reserve("q"));
-    story.leader(LeaderCommand::ExpireOrigin(far.origin));
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", with_history(3_600));
+    fixture.send_message(client, "q", message("a"));
+    let remote_worker = fixture.new_session_on(incarnation(2, 1));
+    fixture.submit(remote_worker, Command::Identify(http_worker("10.0.0.2")));
+    fixture.submit(remote_worker, reserve("q"));
+    fixture.apply_leader_command(LeaderCommand::ExpireIncarnation(remote_worker.incarnation));
     assert_eq!(
-        story.only_record(),
+        fixture.only_record(),
         (Some(AttemptOutcome::Interrupted), None)
     );
 }
 
 #[test]
 fn old_records_expire_and_leave_a_gap() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "q", keeping(60));
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", with_history(60));
     for at in [1_000, 30_000] {
-        story.at_ms(at);
-        story.finishes(ann, "q", "a");
+        fixture.at_ms(at);
+        fixture.send_and_ack(client, "q", "a");
     }
-    assert_eq!(story.machine.next_due(), Some(Timestamp(61_000)));
-    story.at_ms(61_000);
-    story.apply(Content::Leader(vec![LeaderCommand::Tick]));
-    assert_eq!(story.machine.segments_of(&name("q")).len(), 1);
-    assert_eq!(story.complete_since("q"), 1_000);
-    story.queue(ann, "q", twice());
-    assert_eq!(story.machine.archive_bytes().0, 0);
-    story.queue(ann, "q", keeping(60));
-    assert_eq!(story.complete_since("q"), 61_000);
+    assert_eq!(fixture.machine.next_due(), Some(Timestamp(61_000)));
+    fixture.at_ms(61_000);
+    fixture.apply(EntryContent::Leader(vec![LeaderCommand::Tick]));
+    assert_eq!(fixture.machine.history_segments(&name("q")).len(), 1);
+    assert_eq!(fixture.complete_since("q"), 1_000);
+    fixture.configure_queue(client, "q", two_retries());
+    assert_eq!(fixture.machine.history_bytes().0, 0);
+    fixture.configure_queue(client, "q", with_history(60));
+    assert_eq!(fixture.complete_since("q"), 61_000);
 }
 
 #[test]
 fn history_stays_within_its_size_and_keeps_no_body_that_would_evict_it() {
-    let (mut story, ann) = cluster();
+    let (mut fixture, client) = setup();
     let policy = Policy {
         history_bytes: Some(65_536),
-        ..keeping(3_600)
+        ..with_history(3_600)
     };
-    story.queue(ann, "q", policy);
+    fixture.configure_queue(client, "q", policy);
     for _ in 0..100 {
-        story.finishes(ann, "q", &"x".repeat(1_000));
+        fixture.send_and_ack(client, "q", &"x".repeat(1_000));
     }
-    assert!((60_000..=65_536).contains(&story.machine.archive_bytes().0));
-    story.finishes(ann, "q", &"x".repeat(40_000));
-    assert!(!story.records()[0].exit.as_ref().unwrap().keeps_body);
+    assert!((60_000..=65_536).contains(&fixture.machine.history_bytes().0));
+    fixture.send_and_ack(client, "q", &"x".repeat(40_000));
+    assert!(!fixture.records()[0].exit.as_ref().unwrap().keeps_body);
 }
 
 #[test]
-fn the_oldest_history_gives_way_to_the_limit_of_the_disks() {
-    let (mut story, ann) = cluster();
+fn the_oldest_history_is_deleted_at_the_disk_limit() {
+    let (mut fixture, client) = setup();
     for (at, queue) in [(10, "old"), (20, "new")] {
-        story.queue(ann, queue, keeping(3_600));
-        story.at_ms(at);
-        story.finishes(ann, queue, "a");
+        fixture.configure_queue(client, queue, with_history(3_600));
+        fixture.at_ms(at);
+        fixture.send_and_ack(client, queue, "a");
     }
-    story.set(Setting::ArchiveBytesMax(
-        story.machine.archive_bytes().0 - 1,
+    fixture.set(Setting::HistoryBytesMax(
+        fixture.machine.history_bytes().0 - 1,
     ));
-    let kept = |story: &Story| ["old", "new"].map(|it| story.machine.segments_of(&name(it)).len());
-    assert_eq!(kept(&story), [0, 1]);
-    story.set(Setting::ArchiveBytesMax(0));
-    story.at_ms(30);
-    story.finishes(ann, "new", "b");
-    assert_eq!((kept(&story), story.records()), ([0, 0], vec![]));
-    story.set(Setting::ArchiveBytesMax(1 << 30));
-    story.at_ms(40);
-    story.finishes(ann, "new", "c");
-    assert_eq!((kept(&story), story.complete_since("new")), ([0, 1], 30));
+    let segment_counts = |fixture: &Fixture| {
+        ["old", "new"].map(|tube| fixture.machine.history_segments(&name(tube)).len())
+    };
+    assert_eq!(segment_counts(&fixture), [0, 1]);
+    fixture.set(Setting::HistoryBytesMax(0));
+    fixture.at_ms(30);
+    fixture.send_and_ack(client, "new", "b");
+    assert_eq!(
+        (segment_counts(&fixture), fixture.records()),
+        ([0, 0], vec![])
+    );
+    fixture.set(Setting::HistoryBytesMax(1 << 30));
+    fixture.at_ms(40);
+    fixture.send_and_ack(client, "new", "c");
+    assert_eq!(
+        (segment_counts(&fixture), fixture.complete_since("new")),
+        ([0, 1], 30)
+    );
 }
 
 #[test]
 fn a_new_cluster_keeps_the_records_and_reports_a_gap_until_it_began() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "q", keeping(3_600));
-    story.finishes(ann, "q", "a");
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", with_history(3_600));
+    fixture.send_and_ack(client, "q", "a");
     for (at, cluster, since) in [(10, 7, 10), (20, 7, 10), (30, 8, 30)] {
-        story.at_ms(at);
-        story.set(Setting::ArchiveCluster(cluster));
-        assert_eq!(story.complete_since("q"), since);
+        fixture.at_ms(at);
+        fixture.set(Setting::HistoryClusterId(cluster));
+        assert_eq!(fixture.complete_since("q"), since);
     }
-    assert_eq!(story.machine.segments_of(&name("q")).len(), 1);
+    assert_eq!(fixture.machine.history_segments(&name("q")).len(), 1);
 }
 
 /// The previous release ignores the fields that it does not know.
 #[test]
 fn below_level_3_history_and_workers_leave_no_trace() {
-    let play = |is_new: bool| -> Machine {
-        let (mut story, ann) = cluster_at(2);
-        let history = is_new.then_some(Seconds(60));
-        story.queue(ann, "q", Policy { history, ..twice() });
-        story.says(ann, put("q", 1, 0, 2, "a"));
-        let named = Pull {
-            worker: is_new.then(|| worker("10.0.0.1")),
+    let run = |uses_new_fields: bool| -> Machine {
+        let (mut fixture, client) = setup_at_level(2);
+        let history = uses_new_fields.then_some(Seconds(60));
+        fixture.configure_queue(
+            client,
+            "q",
+            Policy {
+                history,
+                ..two_retries()
+            },
+        );
+        fixture.submit(client, put("q", 1, 0, 2, "a"));
+        let with_worker = PullCommand {
+            worker: uses_new_fields.then(|| http_worker("10.0.0.1")),
             wait: None,
             ..pull("q", 1)
         };
-        story.pulls(ann, named.clone());
-        story.says(ann, Command::Pull(Box::new(named)));
-        story.machine
+        fixture.pull_messages(client, with_worker.clone());
+        fixture.submit(client, Command::Pull(Box::new(with_worker)));
+        fixture.machine
     };
-    assert_eq!(play(true), play(false));
+    assert_eq!(run(true), run(false));
 }

@@ -1,99 +1,109 @@
 //! Keys: their order, their limits, their turns.
 
-use trellis_queue::managed::PerKey;
+use trellis_queue::managed::PerKeyPolicy;
 
 use super::*;
 
-fn per_key(per_key: PerKey) -> Policy {
-    Policy { per_key, ..twice() }
+fn per_key(per_key: PerKeyPolicy) -> Policy {
+    Policy {
+        per_key,
+        ..two_retries()
+    }
 }
 
-const ORDERED: PerKey = PerKey {
+const ORDERED: PerKeyPolicy = PerKeyPolicy {
     concurrency: None,
     ordered: true,
     fair: false,
 };
 
 #[test]
-fn of_an_ordered_key_the_next_starts_only_when_the_one_before_is_done_or_dead() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", per_key(ORDERED));
-    let first = story.sends(ann, "mail", of_key("a"));
-    let second = story.sends(ann, "mail", of_key("a"));
-    let other = story.sends(ann, "mail", of_key("b"));
-    let lease = story.leases(ann, "mail").expect("the first of a");
+fn an_ordered_key_delivers_its_next_message_only_after_the_previous_one_is_done() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", per_key(ORDERED));
+    let first = fixture.send_message(client, "mail", keyed_message("a"));
+    let second = fixture.send_message(client, "mail", keyed_message("a"));
+    let other = fixture.send_message(client, "mail", keyed_message("b"));
+    let lease = fixture.lease_one(client, "mail").expect("the first of a");
     assert_eq!(lease.job, first);
     assert_eq!(
-        story.leases(ann, "mail").map(|lease| lease.job),
+        fixture.lease_one(client, "mail").map(|lease| lease.job),
         Some(other)
     );
-    assert_eq!(story.leases(ann, "mail"), None, "a waits for its first");
+    assert_eq!(
+        fixture.lease_one(client, "mail"),
+        None,
+        "key a is blocked by its first message"
+    );
 
     // Its failure keeps the key waiting, through its whole rest.
-    story.fails(ann, "mail", lease);
-    assert_eq!(story.leases(ann, "mail"), None);
-    let bob = story.person();
-    story.waits(bob, &["mail"]);
-    story.at(13).tick();
-    assert_eq!(story.gets(bob), Some(first));
-    story.delete(bob, first);
+    fixture.fail_lease(client, "mail", lease);
+    assert_eq!(fixture.lease_one(client, "mail"), None);
+    let worker = fixture.new_session();
+    fixture.reserve_blocking(worker, &["mail"]);
+    fixture.at(13).tick();
+    assert_eq!(fixture.take_received_job(worker), Some(first));
+    fixture.delete(worker, first);
     assert_eq!(
-        story.leases(ann, "mail").map(|lease| lease.job),
+        fixture.lease_one(client, "mail").map(|lease| lease.job),
         Some(second)
     );
 }
 
 #[test]
-fn when_an_ordered_message_is_laid_aside_its_key_goes_on() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", per_key(ORDERED));
-    let first = story.sends(ann, "mail", of_key("a"));
-    let second = story.sends(ann, "mail", of_key("a"));
-    let bob = story.person();
-    assert_eq!(story.takes(ann, &["mail"]), Some(first));
-    story.waits(bob, &["mail"]);
-    story.bury(ann, first, 0);
-    assert_eq!(story.gets(bob), Some(second));
+fn burying_an_ordered_message_unblocks_its_key() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", per_key(ORDERED));
+    let first = fixture.send_message(client, "mail", keyed_message("a"));
+    let second = fixture.send_message(client, "mail", keyed_message("a"));
+    let worker = fixture.new_session();
+    assert_eq!(fixture.try_reserve(client, &["mail"]), Some(first));
+    fixture.reserve_blocking(worker, &["mail"]);
+    fixture.bury(client, first, 0);
+    assert_eq!(fixture.take_received_job(worker), Some(second));
 }
 
 #[test]
-fn no_key_has_more_in_flight_than_it_may() {
-    let (mut story, ann) = cluster();
-    let two = PerKey {
+fn per_key_concurrency_limits_messages_in_flight() {
+    let (mut fixture, client) = setup();
+    let two_per_key = PerKeyPolicy {
         concurrency: Some(2),
-        ..PerKey::default()
+        ..PerKeyPolicy::default()
     };
-    story.queue(ann, "mail", per_key(two));
+    fixture.configure_queue(client, "mail", per_key(two_per_key));
     for _ in 0..5 {
-        story.sends(ann, "mail", of_key("a"));
+        fixture.send_message(client, "mail", keyed_message("a"));
     }
-    let pulled = story.pulls(ann, pull("mail", 10));
+    let pulled = fixture.pull_messages(client, pull("mail", 10));
     assert_eq!(pulled.len(), 2);
-    assert_eq!(story.tube("mail").ready, 3);
-    let waiting = story.machine.keys(&name("mail"), "", 10).expect("a queue");
-    assert_eq!((waiting[0].waiting, waiting[0].in_flight), (3, 2));
-    assert!(waiting[0].blocked);
-    story.settles(ann, "mail", pulled[0], End::Done);
-    assert_eq!(story.pulls(ann, pull("mail", 10)).len(), 1);
+    assert_eq!(fixture.tube("mail").ready, 3);
+    let keys = fixture
+        .machine
+        .keys(&name("mail"), "", 10)
+        .expect("a queue");
+    assert_eq!((keys[0].waiting, keys[0].in_flight), (3, 2));
+    assert!(keys[0].blocked);
+    fixture.settle(client, "mail", pulled[0], Disposition::Ack);
+    assert_eq!(fixture.pull_messages(client, pull("mail", 10)).len(), 1);
     // A changed limit is in force at once.
-    story.queue(ann, "mail", per_key(PerKey::default()));
-    assert_eq!(story.pulls(ann, pull("mail", 10)).len(), 2);
+    fixture.configure_queue(client, "mail", per_key(PerKeyPolicy::default()));
+    assert_eq!(fixture.pull_messages(client, pull("mail", 10)).len(), 2);
 }
 
 #[test]
-fn a_large_tenant_costs_a_small_one_a_single_messages_wait() {
-    let (mut story, ann) = cluster();
-    let fair = PerKey {
+fn a_fair_queue_delays_a_small_key_by_at_most_one_message() {
+    let (mut fixture, client) = setup();
+    let fair = PerKeyPolicy {
         fair: true,
-        ..PerKey::default()
+        ..PerKeyPolicy::default()
     };
-    story.queue(ann, "mail", per_key(fair));
+    fixture.configure_queue(client, "mail", per_key(fair));
     for _ in 0..50 {
-        story.sends(ann, "mail", of_key("large"));
+        fixture.send_message(client, "mail", keyed_message("large"));
     }
-    let small = story.sends(ann, "mail", of_key("small"));
+    let small = fixture.send_message(client, "mail", keyed_message("small"));
     let first: Vec<_> = (0..2)
-        .filter_map(|_| story.leases(ann, "mail"))
+        .filter_map(|_| fixture.lease_one(client, "mail"))
         .map(|lease| lease.job)
         .collect();
     assert!(first.contains(&small), "{first:?}");
@@ -101,42 +111,42 @@ fn a_large_tenant_costs_a_small_one_a_single_messages_wait() {
 
 /// The same with 100,000: without the machine's own check, which looks at everything each time.
 #[test]
-fn however_large_the_other_is() {
-    let (mut story, ann) = cluster();
-    let fair = PerKey {
+fn a_fair_queue_serves_a_small_key_despite_a_huge_backlog() {
+    let (mut fixture, client) = setup();
+    let fair = PerKeyPolicy {
         fair: true,
-        ..PerKey::default()
+        ..PerKeyPolicy::default()
     };
-    story.queue(ann, "mail", per_key(fair));
-    let mut machine = story.machine.clone();
-    let mut seq = story.last_seq(ann.origin);
-    let mut says = |machine: &mut trellis_queue::Machine, command| {
+    fixture.configure_queue(client, "mail", per_key(fair));
+    let mut machine = fixture.machine.clone();
+    let mut seq = fixture.last_seq(client.incarnation);
+    let mut apply = |machine: &mut trellis_queue::Machine, command| {
         seq += 1;
         let batch = trellis_queue::Batch {
-            origin: ann.origin,
+            incarnation: client.incarnation,
             seq,
-            items: vec![trellis_queue::Item {
-                connection: ann.connection,
+            items: vec![trellis_queue::BatchItem {
+                connection: client.connection,
                 command,
             }],
         };
         machine.apply(&trellis_queue::Entry {
-            at: Timestamp(0),
-            content: trellis_queue::Content::Batches(vec![batch]),
+            timestamp: Timestamp(0),
+            content: trellis_queue::EntryContent::Batches(vec![batch]),
         })
     };
     let send = |messages| {
-        Command::Send(Box::new(Send {
+        Command::Send(Box::new(SendCommand {
             tube: name("mail"),
-            request: None,
+            idempotency_key: None,
             messages,
         }))
     };
     for _ in 0..1_000 {
-        says(&mut machine, send(vec![of_key("large"); 100]));
+        apply(&mut machine, send(vec![keyed_message("large"); 100]));
     }
-    says(&mut machine, send(vec![of_key("small")]));
-    let outcome = says(&mut machine, Command::Pull(Box::new(pull("mail", 2))));
+    apply(&mut machine, send(vec![keyed_message("small")]));
+    let outcome = apply(&mut machine, Command::Pull(Box::new(pull("mail", 2))));
     assert!(
         format!("{outcome:?}").contains("JobId(100001)"),
         "{outcome:?}"
@@ -145,41 +155,49 @@ fn however_large_the_other_is() {
 }
 
 #[test]
-fn a_key_goes_along_into_the_dead_letter_queue_and_back() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "dead", per_key(ORDERED));
+fn a_message_keeps_its_key_through_dead_lettering_and_retry() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "dead", per_key(ORDERED));
     let policy = Policy {
         max_retries: Some(0),
         dead_letter_queue: Some(name("dead")),
         ..per_key(ORDERED)
     };
-    story.queue(ann, "mail", policy);
-    let job = story.sends(ann, "mail", of_key("a"));
-    let lease = story.leases(ann, "mail").expect("it is there");
-    story.fails(ann, "mail", lease);
-    assert_eq!(story.message(job).key.as_deref(), Some("a"));
-    story.acts(ann, "mail", &[job], Action::Retry);
-    let back = story.message(job);
-    assert_eq!((back.key.as_deref(), back.queue), (Some("a"), name("mail")));
+    fixture.configure_queue(client, "mail", policy);
+    let job = fixture.send_message(client, "mail", keyed_message("a"));
+    let lease = fixture
+        .lease_one(client, "mail")
+        .expect("a message is ready");
+    fixture.fail_lease(client, "mail", lease);
+    assert_eq!(fixture.message(job).key.as_deref(), Some("a"));
+    fixture.apply_bulk(client, "mail", &[job], BulkOperation::Retry);
+    let retried = fixture.message(job);
+    assert_eq!(
+        (retried.key.as_deref(), retried.queue),
+        (Some("a"), name("mail"))
+    );
 }
 
 /// Clients of beanstalkd name a priority when they give a job back, most often a default.
 #[test]
 fn a_released_message_stays_the_first_of_its_ordered_key() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", per_key(ORDERED));
-    let first = story.sends(ann, "mail", of_key("a"));
-    story.sends(ann, "mail", of_key("a"));
-    assert_eq!(story.takes(ann, &["mail"]), Some(first));
-    assert_eq!(story.release(ann, first, 65_536, 0), Answer::Released);
-    story.at(13).tick();
-    assert_eq!(story.takes(ann, &["mail"]), Some(first));
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", per_key(ORDERED));
+    let first = fixture.send_message(client, "mail", keyed_message("a"));
+    fixture.send_message(client, "mail", keyed_message("a"));
+    assert_eq!(fixture.try_reserve(client, &["mail"]), Some(first));
+    assert_eq!(
+        fixture.release(client, first, 65_536, 0),
+        CommandReply::Released
+    );
+    fixture.at(13).tick();
+    assert_eq!(fixture.try_reserve(client, &["mail"]), Some(first));
     // Elsewhere the new priority counts.
-    story.queue(ann, "fax", per_key(PerKey::default()));
-    let late = story.sends(ann, "fax", of_key("a"));
-    let next = story.sends(ann, "fax", of_key("a"));
-    assert_eq!(story.takes(ann, &["fax"]), Some(late));
-    story.release(ann, late, 65_536, 0);
-    story.at(26).tick();
-    assert_eq!(story.takes(ann, &["fax"]), Some(next));
+    fixture.configure_queue(client, "fax", per_key(PerKeyPolicy::default()));
+    let demoted = fixture.send_message(client, "fax", keyed_message("a"));
+    let next = fixture.send_message(client, "fax", keyed_message("a"));
+    assert_eq!(fixture.try_reserve(client, &["fax"]), Some(demoted));
+    fixture.release(client, demoted, 65_536, 0);
+    fixture.at(26).tick();
+    assert_eq!(fixture.try_reserve(client, &["fax"]), Some(next));
 }

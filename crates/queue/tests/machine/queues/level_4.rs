@@ -2,7 +2,7 @@
 
 use trellis_queue::{
     LeaderCommand,
-    managed::{PerKey, Request},
+    managed::{IdempotencyKey, PerKeyPolicy},
 };
 
 use super::*;
@@ -10,15 +10,18 @@ use super::*;
 #[test]
 fn a_fault_of_one_queue_excuses_only_its_deliveries() {
     for (level, expected) in [(3, [1, 1]), (4, [0, 1])] {
-        let (mut story, ann) = cluster_at(level);
+        let (mut fixture, client) = setup_at_level(level);
         let leases = ["a", "b"].map(|queue| {
-            story.queue(ann, queue, twice());
-            story.sends(ann, queue, message("x"));
-            story.leases(ann, queue).unwrap()
+            fixture.configure_queue(client, queue, two_retries());
+            fixture.send_message(client, queue, message("x"));
+            fixture.lease_one(client, queue).unwrap()
         });
-        story.leader(LeaderCommand::RecordQueueFault(name("a")));
-        let excused = story.at(31).tick().last.excused;
-        assert_eq!(leases.map(|it| story.message(it.job).failures), expected);
+        fixture.apply_leader_command(LeaderCommand::RecordQueueFault(name("a")));
+        let excused = fixture.at(31).tick().last_outcome.excused_deliveries;
+        assert_eq!(
+            leases.map(|item| fixture.message(item.job).failures),
+            expected
+        );
         assert_eq!(excused, u64::from(level == 4));
     }
 }
@@ -26,34 +29,38 @@ fn a_fault_of_one_queue_excuses_only_its_deliveries() {
 #[test]
 fn a_refusal_applies_to_the_later_messages_of_an_ordered_key() {
     for (level, ordered, is_refused) in [(3, true, false), (4, false, false), (4, true, true)] {
-        let (mut story, ann) = cluster_at(level);
+        let (mut fixture, client) = setup_at_level(level);
         let policy = Policy {
             bytes_max: Some(10),
-            per_key: PerKey {
+            per_key: PerKeyPolicy {
                 ordered,
-                ..PerKey::default()
+                ..PerKeyPolicy::default()
             },
             ..Policy::default()
         };
-        story.queue(ann, "q", policy);
+        fixture.configure_queue(client, "q", policy);
         let large = Message {
             body: "too large for the queue".into(),
-            ..of_key("k")
+            ..keyed_message("k")
         };
-        let sent = story.sends_all(ann, "q", vec![large, of_key("k"), of_key("other")]);
+        let sent = fixture.send_messages(
+            client,
+            "q",
+            vec![large, keyed_message("k"), keyed_message("other")],
+        );
         let refused = sent
             .iter()
-            .map(|it| *it == Sent::Refused(Refusal::QueueFull));
+            .map(|outcome| *outcome == SendOutcome::Refused(QueueError::QueueFull));
         assert_eq!(refused.collect::<Vec<_>>(), [true, is_refused, false]);
     }
 }
 
-fn keyed_pull(timeout: u32) -> Pull {
-    Pull {
+fn idempotent_pull(timeout: u32) -> PullCommand {
+    PullCommand {
         timeout: Some(Seconds(timeout)),
-        request: Some(Request {
+        idempotency_key: Some(IdempotencyKey {
             hash: [1, 2],
-            scoped: None,
+            scoped_hash: None,
             fingerprint: 3,
         }),
         ..pull("q", 1)
@@ -61,55 +68,55 @@ fn keyed_pull(timeout: u32) -> Pull {
 }
 
 #[test]
-fn the_key_of_a_pull_lasts_ten_minutes_although_its_lease_was_short() {
+fn the_idempotency_key_of_a_pull_lasts_ten_minutes_even_with_a_short_lease() {
     for (level, is_replayed) in [(3, false), (4, true)] {
-        let (mut story, ann) = cluster_at(level);
-        story.queue(ann, "q", twice());
-        story.sends_all(ann, "q", vec![message("x"); 2]);
-        let lease = story.pulls(ann, keyed_pull(2))[0];
-        story.settles(ann, "q", lease, End::Extend(Seconds(3_600)));
+        let (mut fixture, client) = setup_at_level(level);
+        fixture.configure_queue(client, "q", two_retries());
+        fixture.send_messages(client, "q", vec![message("x"); 2]);
+        let lease = fixture.pull_messages(client, idempotent_pull(2))[0];
+        fixture.settle(client, "q", lease, Disposition::Extend(Seconds(3_600)));
         assert_eq!(
-            story.at(599).pulls(ann, keyed_pull(2))[0].replayed,
+            fixture.at(599).pull_messages(client, idempotent_pull(2))[0].replayed,
             is_replayed
         );
     }
 }
 
 #[test]
-fn the_key_of_a_pull_frees_its_memory_after_ten_minutes_without_any_command() {
+fn an_expired_idempotency_key_frees_its_memory_without_any_command() {
     for (level, is_freed) in [(3, false), (4, true)] {
-        let (mut story, ann) = cluster_at(level);
-        story.queue(ann, "q", twice());
-        let empty = story.machine.memory_bytes();
-        story.sends(ann, "q", message("x"));
-        let lease = story.pulls(ann, keyed_pull(43_200))[0];
-        story.settles(ann, "q", lease, End::Done);
-        assert_eq!(story.machine.next_due().is_some(), is_freed);
+        let (mut fixture, client) = setup_at_level(level);
+        fixture.configure_queue(client, "q", two_retries());
+        let empty = fixture.machine.memory_bytes();
+        fixture.send_message(client, "q", message("x"));
+        let lease = fixture.pull_messages(client, idempotent_pull(43_200))[0];
+        fixture.settle(client, "q", lease, Disposition::Ack);
+        assert_eq!(fixture.machine.next_due().is_some(), is_freed);
         assert_eq!(
-            story.at(605).tick().machine.memory_bytes() == empty,
+            fixture.at(605).tick().machine.memory_bytes() == empty,
             is_freed
         );
-        assert_eq!(story.machine.next_due(), None);
+        assert_eq!(fixture.machine.next_due(), None);
     }
 }
 
 #[test]
 fn a_dead_letter_returns_to_a_source_that_was_created_again() {
     for (level, moved) in [(3, 0), (4, 1)] {
-        let (mut story, ann) = cluster_at(level);
+        let (mut fixture, client) = setup_at_level(level);
         let policy = Policy {
             dead_letter_queue: Some(name("dead")),
             ..Policy::default()
         };
-        story.queue(ann, "dead", Policy::default());
-        story.queue(ann, "q", policy.clone());
-        let job = story.sends(ann, "q", message("x"));
-        story.rejects_next(ann, "q");
-        assert_eq!(story.drops(ann, "q"), Told::Dropped);
-        story.queue(ann, "q", policy);
+        fixture.configure_queue(client, "dead", Policy::default());
+        fixture.configure_queue(client, "q", policy.clone());
+        let job = fixture.send_message(client, "q", message("x"));
+        fixture.reject_next(client, "q");
+        assert_eq!(fixture.drop_queue(client, "q"), ManagedReply::QueueDropped);
+        fixture.configure_queue(client, "q", policy);
         assert_eq!(
-            story.acts(ann, "dead", &[job], Action::Redrive),
-            Told::Acted(moved)
+            fixture.apply_bulk(client, "dead", &[job], BulkOperation::Redrive),
+            ManagedReply::BulkApplied(moved)
         );
     }
 }
@@ -117,20 +124,20 @@ fn a_dead_letter_returns_to_a_source_that_was_created_again() {
 #[test]
 fn history_and_sends_carry_the_time_to_run() {
     for (level, recorded, effective) in [(3, 0, 30), (4, 3_600, 3_600)] {
-        let (mut story, ann) = cluster_at(level);
+        let (mut fixture, client) = setup_at_level(level);
         let policy = Policy {
             history: Some(Seconds(60)),
             ..Policy::default()
         };
-        story.queue(ann, "q", policy);
+        fixture.configure_queue(client, "q", policy);
         let long = Message {
             ttr: Some(Seconds(3_600)),
             ..message("x")
         };
-        let job = story.sends(ann, "q", long);
-        assert_eq!(story.job(job).ttr, Seconds(effective));
-        story.delete(ann, job);
-        let exit = story.records().pop().and_then(|record| record.exit);
+        let job = fixture.send_message(client, "q", long);
+        assert_eq!(fixture.job(job).ttr, Seconds(effective));
+        fixture.delete(client, job);
+        let exit = fixture.records().pop().and_then(|record| record.exit);
         assert_eq!(exit.map(|exit| exit.ttr), Some(Seconds(recorded)));
     }
 }
@@ -138,8 +145,8 @@ fn history_and_sends_carry_the_time_to_run() {
 #[test]
 fn skipped_ids_are_never_assigned() {
     for (level, next) in [(3, 1), (4, 1_001)] {
-        let (mut story, ann) = cluster_at(level);
-        story.leader(LeaderCommand::SkipIds(1_000));
-        assert_eq!(story.put(ann, "t"), JobId(next));
+        let (mut fixture, client) = setup_at_level(level);
+        fixture.apply_leader_command(LeaderCommand::SkipIds(1_000));
+        assert_eq!(fixture.put(client, "t"), JobId(next));
     }
 }

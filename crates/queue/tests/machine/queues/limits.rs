@@ -1,88 +1,91 @@
 //! What a queue refuses, holds back and drops.
 
-use trellis_queue::managed::{PerKey, Rate};
+use trellis_queue::managed::{PerKeyPolicy, Rate};
 
 use super::*;
 
 #[test]
-fn a_full_or_closed_queue_refuses_and_beanstalkds_clients_hear_out_of_memory() {
-    let full = Policy {
+fn a_full_or_closed_queue_refuses_sends_and_puts() {
+    let message_limit = Policy {
         messages_max: Some(1),
-        ..twice()
+        ..two_retries()
     };
-    let heavy = Policy {
+    let byte_limit = Policy {
         bytes_max: Some(4),
-        ..twice()
+        ..two_retries()
     };
-    let busy = Policy {
+    let daily_quota = Policy {
         operations_per_day: Some(1),
-        ..twice()
+        ..two_retries()
     };
     let closed = Policy {
         closed: true,
-        ..twice()
+        ..two_retries()
     };
-    for (policy, refusal) in [
-        (full, Refusal::QueueFull),
-        (heavy, Refusal::QueueFull),
-        (busy, Refusal::OperationsLimit),
-        (closed, Refusal::Closed),
+    for (policy, error) in [
+        (message_limit, QueueError::QueueFull),
+        (byte_limit, QueueError::QueueFull),
+        (daily_quota, QueueError::OperationsLimit),
+        (closed, QueueError::Closed),
     ] {
-        let (mut story, ann) = cluster();
-        story.queue(ann, "mail", twice());
-        story.sends(ann, "mail", message("body"));
-        story.queue(ann, "mail", policy);
+        let (mut fixture, client) = setup();
+        fixture.configure_queue(client, "mail", two_retries());
+        fixture.send_message(client, "mail", message("body"));
+        fixture.configure_queue(client, "mail", policy);
         assert_eq!(
-            story.sends_all(ann, "mail", vec![message("body")]),
-            [Sent::Refused(refusal)]
+            fixture.send_messages(client, "mail", vec![message("body")]),
+            [SendOutcome::Refused(error)]
         );
-        let put = super::super::story::put("mail", 0, 0, 60, "body");
-        assert_eq!(story.answer(ann, put), Answer::OutOfMemory);
+        let put = super::super::fixture::put("mail", 0, 0, 60, "body");
+        assert_eq!(fixture.request(client, put), CommandReply::OutOfMemory);
     }
 }
 
 #[test]
-fn so_many_are_in_flight_and_whoever_waits_gets_the_next_when_one_ends() {
-    let (mut story, ann) = cluster();
+fn a_waiter_is_served_when_a_concurrency_slot_becomes_free() {
+    let (mut fixture, client) = setup();
     let policy = Policy {
         concurrency: Some(1),
-        ..twice()
+        ..two_retries()
     };
-    story.queue(ann, "mail", policy);
-    let (first, second) = (story.put(ann, "mail"), story.put(ann, "mail"));
-    assert_eq!(story.takes(ann, &["mail"]), Some(first));
-    let bob = story.person();
-    story.waits(bob, &["mail"]);
-    story.delete(ann, first);
-    assert_eq!(story.gets(bob), Some(second));
+    fixture.configure_queue(client, "mail", policy);
+    let (first, second) = (fixture.put(client, "mail"), fixture.put(client, "mail"));
+    assert_eq!(fixture.try_reserve(client, &["mail"]), Some(first));
+    let worker = fixture.new_session();
+    fixture.reserve_blocking(worker, &["mail"]);
+    fixture.delete(client, first);
+    assert_eq!(fixture.take_received_job(worker), Some(second));
 }
 
 #[test]
-fn messages_start_no_quicker_than_the_rate() {
-    let (mut story, ann) = cluster();
+fn deliveries_obey_the_rate_limit() {
+    let (mut fixture, client) = setup();
     let policy = Policy {
         rate: Some(Rate {
-            starts: 10,
+            deliveries: 10,
             per: Seconds(1),
             burst: 3,
         }),
         max_retries: None,
-        ..twice()
+        ..two_retries()
     };
-    story.queue(ann, "mail", policy);
+    fixture.configure_queue(client, "mail", policy);
     for _ in 0..100 {
-        story.put(ann, "mail");
+        fixture.put(client, "mail");
     }
-    let mut starts = Vec::new();
+    let mut delivery_times = Vec::new();
     for ms in (0..3_000).step_by(10) {
-        story.at_ms(ms);
-        while story.takes(ann, &["mail"]).is_some() {
-            starts.push(ms);
+        fixture.at_ms(ms);
+        while fixture.try_reserve(client, &["mail"]).is_some() {
+            delivery_times.push(ms);
         }
     }
-    assert!((30..=33).contains(&starts.len()), "{starts:?}");
-    for (place, from) in starts.iter().enumerate() {
-        for (count, to) in (1_u64..).zip(&starts[place..]) {
+    assert!(
+        (30..=33).contains(&delivery_times.len()),
+        "{delivery_times:?}"
+    );
+    for (index, from) in delivery_times.iter().enumerate() {
+        for (count, to) in (1_u64..).zip(&delivery_times[index..]) {
             assert!(
                 count <= 3 + (to - from) / 100 + 1,
                 "{from} to {to}: {count}"
@@ -92,63 +95,70 @@ fn messages_start_no_quicker_than_the_rate() {
 }
 
 #[test]
-fn messages_that_are_too_old_go_and_never_early() {
-    let (mut story, ann) = cluster();
+fn messages_expire_after_the_retention_period_and_not_before() {
+    let (mut fixture, client) = setup();
     let policy = Policy {
         retention: Some(Seconds(100)),
-        ..twice()
+        ..two_retries()
     };
-    story.queue(ann, "mail", policy);
-    let first = story.put(ann, "mail");
-    let second = story.at(50).put(ann, "mail");
-    story.at(99).tick();
-    assert_eq!(story.state(first), "ready");
-    story.at(101).tick();
-    assert_eq!((story.state(first), story.state(second)), ("gone", "ready"));
-    assert_eq!(story.takes(ann, &["mail"]), Some(second));
-    story.at(155).tick();
-    assert_eq!(story.state(second), "reserved", "never while it is held");
-    assert_eq!(story.totals("mail").expired, 1);
+    fixture.configure_queue(client, "mail", policy);
+    let first = fixture.put(client, "mail");
+    let second = fixture.at(50).put(client, "mail");
+    fixture.at(99).tick();
+    assert_eq!(fixture.state(first), "ready");
+    fixture.at(101).tick();
+    assert_eq!(
+        (fixture.state(first), fixture.state(second)),
+        ("gone", "ready")
+    );
+    assert_eq!(fixture.try_reserve(client, &["mail"]), Some(second));
+    fixture.at(155).tick();
+    assert_eq!(
+        fixture.state(second),
+        "reserved",
+        "a message in flight does not expire"
+    );
+    assert_eq!(fixture.totals("mail").expired, 1);
 }
 
 /// Its key shows none of them while another message of it is under way.
 #[test]
-fn messages_behind_a_busy_key_get_too_old_as_well() {
+fn messages_of_a_blocked_key_expire_too() {
     for keys in [1, 500] {
-        let (mut story, ann) = cluster();
+        let (mut fixture, client) = setup();
         let policy = Policy {
             retention: Some(Seconds(6_400)),
             processing_timeout: Seconds(40_000),
-            per_key: PerKey {
+            per_key: PerKeyPolicy {
                 ordered: true,
-                ..PerKey::default()
+                ..PerKeyPolicy::default()
             },
-            ..twice()
+            ..two_retries()
         };
-        story.queue(ann, "mail", policy);
+        fixture.configure_queue(client, "mail", policy);
         for key in 0..keys {
             for _ in 0..2 {
-                story.sends(ann, "mail", of_key(&key.to_string()));
+                fixture.send_message(client, "mail", keyed_message(&key.to_string()));
             }
         }
-        let held = story.pulls(ann, pull("mail", keys)).len();
-        assert_eq!(held, keys as usize);
+        let in_flight = fixture.pull_messages(client, pull("mail", keys)).len();
+        assert_eq!(in_flight, keys as usize);
         for minute in 0..=200 {
-            story.at(60 * minute).tick();
+            fixture.at(60 * minute).tick();
         }
-        assert_eq!(story.totals("mail").expired, u64::from(keys));
+        assert_eq!(fixture.totals("mail").expired, u64::from(keys));
     }
 }
 
 #[test]
 fn an_import_neither_needs_nor_uses_the_daily_quota() {
-    let (mut story, ann) = cluster();
-    story.queue(
-        ann,
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(
+        client,
         "q",
         Policy {
             operations_per_day: Some(1),
-            ..twice()
+            ..two_retries()
         },
     );
     let imported = Message {
@@ -156,7 +166,7 @@ fn an_import_neither_needs_nor_uses_the_daily_quota() {
         ..message("old")
     };
     for message in [imported.clone(), message("new"), imported] {
-        story.sends(ann, "q", message);
+        fixture.send_message(client, "q", message);
     }
-    assert_eq!(story.totals("q").operations, 1);
+    assert_eq!(fixture.totals("q").operations, 1);
 }

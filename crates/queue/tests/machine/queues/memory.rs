@@ -1,27 +1,27 @@
 //! The memory limit of replicated state.
 
-use trellis_queue::managed::{Dedup, DedupMode, DocumentKind, ReplaceDocument, Request};
+use trellis_queue::managed::{Dedup, DedupMode, DocumentKind, IdempotencyKey, ReplaceDocument};
 use trellis_types::limits::JOB_MEMORY_BYTES;
 
-use super::{super::story::put, *};
+use super::{super::fixture::put, *};
 
 const JOBS_MAX: u64 = 100;
 const LIMIT: u64 = JOBS_MAX * JOB_MEMORY_BYTES;
-const FULL: Told = Told::Refused(Refusal::MemoryFull);
+const MEMORY_FULL: ManagedReply = ManagedReply::Refused(QueueError::MemoryFull);
 
-fn small_cluster(level: u32) -> (Story, SessionId) {
-    let (mut story, ann) = cluster_at(level);
-    story.set(Setting::JobsMax(JOBS_MAX));
-    story.queue(ann, "mail", twice());
-    (story, ann)
+fn setup_with_little_memory(level: u32) -> (Fixture, SessionId) {
+    let (mut fixture, client) = setup_at_level(level);
+    fixture.set(Setting::JobsMax(JOBS_MAX));
+    fixture.configure_queue(client, "mail", two_retries());
+    (fixture, client)
 }
 
 /// Sends messages until one is refused, and returns how many were accepted.
-fn fill(story: &mut Story, who: SessionId, message: impl Fn(usize) -> Message) -> usize {
+fn fill(fixture: &mut Fixture, session: SessionId, message: impl Fn(usize) -> Message) -> usize {
     let mut accepts = |n| {
         matches!(
-            story.sends_all(who, "mail", vec![message(n)])[..],
-            [Sent::New(_)]
+            fixture.send_messages(session, "mail", vec![message(n)])[..],
+            [SendOutcome::New(_)]
         )
     };
     (0..).take_while(|n| accepts(*n)).count()
@@ -37,36 +37,36 @@ fn document(version: u64, bytes: usize) -> Command {
     }))
 }
 
-fn consumer(queue: &str, bytes: usize) -> Command {
+fn set_consumer_command(queue: &str, bytes: usize) -> Command {
     Command::SetQueue(Box::new(SetQueue {
         tube: name(queue),
         version: None,
-        policy: twice(),
+        policy: two_retries(),
         salt: 0,
-        notes: vec![0; bytes].into(),
+        annotations: vec![0; bytes].into(),
     }))
 }
 
 #[test]
-fn level_2_keeps_counting_pieces() {
-    let (mut story, ann) = small_cluster(2);
+fn level_2_counts_items_instead_of_bytes() {
+    let (mut fixture, client) = setup_with_little_memory(2);
     assert!(matches!(
-        story.told(ann, document(0, 40_000)),
-        Told::Replaced { .. }
+        fixture.managed_reply(client, document(0, 40_000)),
+        ManagedReply::DocumentReplaced { .. }
     ));
-    assert_eq!(fill(&mut story, ann, |_| message("body")), 100);
-    story.queue(ann, "other", twice());
+    assert_eq!(fill(&mut fixture, client, |_| message("body")), 100);
+    fixture.configure_queue(client, "other", two_retries());
 }
 
 #[test]
 fn keys_and_labels_count_by_their_size() {
     let accepted = |key_bytes: usize, label_bytes: usize| {
-        let (mut story, ann) = small_cluster(3);
-        let count = fill(&mut story, ann, |n| Message {
+        let (mut fixture, client) = setup_with_little_memory(3);
+        let count = fill(&mut fixture, client, |n| Message {
             labels: vec![("a".to_owned(), "v".repeat(label_bytes))],
-            ..of_key(&format!("{n:0key_bytes$}"))
+            ..keyed_message(&format!("{n:0key_bytes$}"))
         });
-        assert!(story.machine.memory_bytes() <= LIMIT + JOB_MEMORY_BYTES);
+        assert!(fixture.machine.memory_bytes() <= LIMIT + JOB_MEMORY_BYTES);
         count
     };
     assert!(accepted(128, 1) < accepted(2, 1));
@@ -75,118 +75,137 @@ fn keys_and_labels_count_by_their_size() {
 
 #[test]
 fn a_full_cluster_refuses_all_growth_and_can_be_drained() {
-    let (mut story, ann) = small_cluster(3);
+    let (mut fixture, client) = setup_with_little_memory(3);
     assert!(matches!(
-        story.answer(ann, put("plain", 0, 0, 60, "body")),
-        Answer::Inserted(_)
+        fixture.request(client, put("plain", 0, 0, 60, "body")),
+        CommandReply::Inserted(_)
     ));
-    let count = fill(&mut story, ann, |_| message("body"));
-    assert!(story.machine.is_memory_full());
-    while story.answer(ann, put("plain", 0, 0, 60, "body")) != Answer::OutOfMemory {}
-    assert_eq!(story.sets(ann, "other", twice()), FULL);
-    assert_eq!(story.sets(ann, "plain", twice()), FULL);
-    assert_eq!(story.told(ann, document(0, 1)), FULL);
+    let count = fill(&mut fixture, client, |_| message("body"));
+    assert!(fixture.machine.is_memory_full());
+    while fixture.request(client, put("plain", 0, 0, 60, "body")) != CommandReply::OutOfMemory {}
     assert_eq!(
-        story.acts(ann, "plain", &[JobId(1)], Action::Move(name("mail"))),
-        FULL
+        fixture.set_queue(client, "other", two_retries()),
+        MEMORY_FULL
+    );
+    assert_eq!(
+        fixture.set_queue(client, "plain", two_retries()),
+        MEMORY_FULL
+    );
+    assert_eq!(fixture.managed_reply(client, document(0, 1)), MEMORY_FULL);
+    assert_eq!(
+        fixture.apply_bulk(
+            client,
+            "plain",
+            &[JobId(1)],
+            BulkOperation::Move(name("mail"))
+        ),
+        MEMORY_FULL
     );
 
-    let full = story.machine.memory_bytes();
+    let full = fixture.machine.memory_bytes();
     for _ in 0..count {
-        let lease = story.leases(ann, "mail").expect("a message");
-        story.fails(ann, "mail", lease);
+        let lease = fixture.lease_one(client, "mail").expect("a message");
+        fixture.fail_lease(client, "mail", lease);
     }
     assert_eq!(
-        story.machine.memory_bytes(),
+        fixture.machine.memory_bytes(),
         full,
-        "failures use their reservation"
+        "failures use the memory reserved for them"
     );
 
-    story.at(20);
+    fixture.at(20);
     for key in 0..count as u64 {
-        let request = Request {
+        let request = IdempotencyKey {
             hash: [key, 0],
-            scoped: None,
+            scoped_hash: None,
             fingerprint: 0,
         };
-        let leases = story.pulls(
-            ann,
-            Pull {
-                request: Some(request),
+        let leases = fixture.pull_messages(
+            client,
+            PullCommand {
+                idempotency_key: Some(request),
                 ..pull("mail", 1)
             },
         );
         assert_eq!(
-            story.settles(ann, "mail", leases[0], End::Done),
-            Settled::Done
+            fixture.settle(client, "mail", leases[0], Disposition::Ack),
+            SettleOutcome::Applied
         );
     }
-    assert!(!story.machine.is_memory_full());
+    assert!(!fixture.machine.is_memory_full());
 }
 
 #[test]
-fn pulls_with_a_key_drain_a_cluster_that_is_far_above_its_limit() {
-    let (mut story, ann) = small_cluster(3);
-    let count = fill(&mut story, ann, |_| message("body"));
-    story.set(Setting::JobsMax(JOBS_MAX / 4));
+fn idempotent_pulls_drain_a_cluster_that_is_far_above_its_limit() {
+    let (mut fixture, client) = setup_with_little_memory(3);
+    let count = fill(&mut fixture, client, |_| message("body"));
+    fixture.set(Setting::JobsMax(JOBS_MAX / 4));
     for key in 0..count as u64 {
-        let request = Request {
+        let request = IdempotencyKey {
             hash: [key, 0],
-            scoped: None,
+            scoped_hash: None,
             fingerprint: 0,
         };
-        let keyed = Pull {
-            request: Some(request),
+        let idempotent = PullCommand {
+            idempotency_key: Some(request),
             ..pull("mail", 1)
         };
-        let leases = story.pulls(ann, keyed);
-        let settled = story.settles(ann, "mail", leases[0], End::Done);
-        assert_eq!(settled, Settled::Done);
+        let leases = fixture.pull_messages(client, idempotent);
+        let settled = fixture.settle(client, "mail", leases[0], Disposition::Ack);
+        assert_eq!(settled, SettleOutcome::Applied);
     }
 }
 
 #[test]
 fn a_document_cannot_grow_past_the_limit() {
-    let (mut story, ann) = small_cluster(3);
-    assert_eq!(story.told(ann, document(0, 40_000)), FULL);
-    let Told::Replaced { version, .. } = story.told(ann, document(0, 1)) else {
+    let (mut fixture, client) = setup_with_little_memory(3);
+    assert_eq!(
+        fixture.managed_reply(client, document(0, 40_000)),
+        MEMORY_FULL
+    );
+    let ManagedReply::DocumentReplaced { version, .. } =
+        fixture.managed_reply(client, document(0, 1))
+    else {
         panic!("a small document fits");
     };
-    assert_eq!(story.told(ann, document(version, 40_000)), FULL);
+    assert_eq!(
+        fixture.managed_reply(client, document(version, 40_000)),
+        MEMORY_FULL
+    );
 }
 
 #[test]
 fn statistics_stop_growing_at_the_limit() {
-    let (mut story, ann) = small_cluster(3);
-    fill(&mut story, ann, |_| message("body"));
+    let (mut fixture, client) = setup_with_little_memory(3);
+    fill(&mut fixture, client, |_| message("body"));
     for minute in 1..50 {
-        story.at(minute * 60);
-        let lease = story.leases(ann, "mail").expect("a message");
-        let release = End::Release {
+        fixture.at(minute * 60);
+        let lease = fixture.lease_one(client, "mail").expect("a message");
+        let release = Disposition::Release {
             delay_ms: 0,
-            order: Order::Own,
+            position: QueuePosition::Default,
             priority: None,
         };
-        story.settles(ann, "mail", lease, release);
+        fixture.settle(client, "mail", lease, release);
     }
-    assert!(story.machine.memory_bytes() <= LIMIT + LIMIT / 32);
+    assert!(fixture.machine.memory_bytes() <= LIMIT + LIMIT / 32);
 }
 
 #[test]
 fn a_backlog_far_above_the_limit_can_get_a_consumer() {
-    let (mut story, ann) = small_cluster(2);
-    fill(&mut story, ann, |_| message("body"));
-    story.set(Setting::FeatureLevel(3));
+    let (mut fixture, client) = setup_with_little_memory(2);
+    fill(&mut fixture, client, |_| message("body"));
+    fixture.set(Setting::FeatureLevel(3));
     let set = SetQueue {
         tube: name("mail"),
         version: None,
-        policy: twice(),
+        policy: two_retries(),
         salt: 0,
-        notes: vec![0; 200].into(),
+        annotations: vec![0; 200].into(),
     };
     assert!(matches!(
-        story.told(ann, Command::SetQueue(Box::new(set))),
-        Told::Set { .. }
+        fixture.managed_reply(client, Command::SetQueue(Box::new(set))),
+        ManagedReply::QueueSet { .. }
     ));
     let pull = ReplaceDocument {
         kind: DocumentKind::Pull,
@@ -196,38 +215,48 @@ fn a_backlog_far_above_the_limit_can_get_a_consumer() {
         send: None,
     };
     assert!(matches!(
-        story.told(ann, Command::ReplaceDocument(Box::new(pull))),
-        Told::Replaced { .. }
+        fixture.managed_reply(client, Command::ReplaceDocument(Box::new(pull))),
+        ManagedReply::DocumentReplaced { .. }
     ));
 }
 
 #[test]
 fn consumers_count_against_the_limit() {
-    let (mut story, ann) = small_cluster(3);
-    story.queue(ann, "other", twice());
-    story.sends_all(ann, "other", vec![message("body")]);
-    let mut set_consumer = |queue| story.told(ann, consumer(queue, 100));
-    assert!(matches!(set_consumer("mail"), Told::Set { .. }));
-    assert_eq!(set_consumer("other"), FULL, "its backlog is too small");
+    let (mut fixture, client) = setup_with_little_memory(3);
+    fixture.configure_queue(client, "other", two_retries());
+    fixture.send_messages(client, "other", vec![message("body")]);
+    let mut set_consumer = |queue| fixture.managed_reply(client, set_consumer_command(queue, 100));
+    assert!(matches!(
+        set_consumer("mail"),
+        ManagedReply::QueueSet { .. }
+    ));
+    assert_eq!(
+        set_consumer("other"),
+        MEMORY_FULL,
+        "its backlog is too small"
+    );
 }
 
 #[test]
 fn a_consumer_can_change_far_above_the_limit() {
-    let (mut story, ann) = small_cluster(2);
-    story.sends_all(ann, "mail", vec![message("body")]);
-    story.told(ann, consumer("mail", 100));
-    story.told(ann, document(0, 40_000));
-    story.set(Setting::FeatureLevel(3));
+    let (mut fixture, client) = setup_with_little_memory(2);
+    fixture.send_messages(client, "mail", vec![message("body")]);
+    fixture.managed_reply(client, set_consumer_command("mail", 100));
+    fixture.managed_reply(client, document(0, 40_000));
+    fixture.set(Setting::FeatureLevel(3));
     assert!(matches!(
-        story.told(ann, consumer("mail", 200)),
-        Told::Set { .. }
+        fixture.managed_reply(client, set_consumer_command("mail", 200)),
+        ManagedReply::QueueSet { .. }
     ));
-    assert_eq!(story.told(ann, consumer("mail", 2_000)), FULL);
+    assert_eq!(
+        fixture.managed_reply(client, set_consumer_command("mail", 2_000)),
+        MEMORY_FULL
+    );
 }
 
 #[test]
-fn a_put_frees_expired_records() {
-    let (mut story, ann) = small_cluster(3);
+fn a_put_frees_expired_dedup_records() {
+    let (mut fixture, client) = setup_with_little_memory(3);
     for id in 0.. {
         let dedup = Some(Dedup {
             hash: [id, 0],
@@ -235,25 +264,25 @@ fn a_put_frees_expired_records() {
             window_ms: 1_000,
         });
         if !matches!(
-            story.sends_all(
-                ann,
+            fixture.send_messages(
+                client,
                 "mail",
                 vec![Message {
                     dedup,
                     ..message("body")
                 }]
             )[..],
-            [Sent::New(_)]
+            [SendOutcome::New(_)]
         ) {
             break;
         }
-        story.drains(ann, "mail");
+        fixture.drain(client, "mail");
     }
-    story.at(2);
+    fixture.at(2);
     for _ in 0..50 {
         assert!(matches!(
-            story.answer(ann, put("plain", 0, 0, 60, "body")),
-            Answer::Inserted(_)
+            fixture.request(client, put("plain", 0, 0, 60, "body")),
+            CommandReply::Inserted(_)
         ));
     }
 }

@@ -1,7 +1,7 @@
 //! Managed queues: stories for each rule, and many random ones.
 
+mod bulk;
 mod callers;
-mod choosing;
 mod cluster_faults;
 mod deleting;
 mod history;
@@ -9,7 +9,6 @@ mod keys;
 mod level_4;
 mod limits;
 mod memory;
-mod numbers;
 mod ordering;
 mod pulling;
 mod random;
@@ -17,34 +16,36 @@ mod retention;
 mod retrying;
 mod sending;
 mod sqs;
+mod statistics;
 mod timing;
 
 use bytes::Bytes;
 use trellis_queue::{
-    Answer, Command, Setting, Unseen, Verdict,
+    Command, CommandReply, CommandStatus, Setting, UndeliveredJobs,
     managed::{
-        Act, Action, Before, DropQueue, End, Message, MessageView, Order, Phase, Policy, Pull,
-        Pulled, Refusal, Send, Sent, SetQueue, Settle, Settled, Settling, Told, Totals,
+        BulkCommand, BulkOperation, Cutoff, Disposition, DropQueue, ManagedReply, Message,
+        MessageView, Phase, Policy, PullCommand, PulledMessage, QueueError, QueuePosition,
+        SendCommand, SendOutcome, SetQueue, SettleCommand, SettleOutcome, Settlement, Totals,
     },
 };
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};
 
-use super::story::{Story, name};
+use super::fixture::{Fixture, name};
 
 /// A cluster at the newest level, and somebody in it.
-fn cluster() -> (Story, SessionId) {
-    cluster_at(trellis_queue::FEATURE_LEVEL)
+fn setup() -> (Fixture, SessionId) {
+    setup_at_level(trellis_queue::FEATURE_LEVEL)
 }
 
-fn cluster_at(level: u32) -> (Story, SessionId) {
-    let mut story = Story::begins();
-    story.set(Setting::FeatureLevel(level));
-    let ann = story.person();
-    (story, ann)
+fn setup_at_level(level: u32) -> (Fixture, SessionId) {
+    let mut fixture = Fixture::new();
+    fixture.set(Setting::FeatureLevel(level));
+    let client = fixture.new_session();
+    (fixture, client)
 }
 
 /// The policy of a queue that tries a message again after 10 s, twice.
-fn twice() -> Policy {
+fn two_retries() -> Policy {
     Policy {
         max_retries: Some(2),
         retry_delay: Seconds(10),
@@ -57,171 +58,193 @@ fn message(body: &str) -> Message {
         body: Bytes::copy_from_slice(body.as_bytes()),
         priority: Priority(1024),
         delay_ms: 0,
-        order: Order::Own,
+        position: QueuePosition::Default,
         key: None,
         labels: Vec::new(),
         dedup: None,
         imported: None,
         trailer_bytes: 0,
-        in_turn: false,
+        keeps_key_order: false,
         ttr: None,
     }
 }
 
-fn of_key(key: &str) -> Message {
+fn keyed_message(key: &str) -> Message {
     Message {
         key: Some(key.to_owned()),
         ..message(key)
     }
 }
 
-fn pull(queue: &str, max: u32) -> Pull {
-    Pull {
+fn pull(queue: &str, messages_max: u32) -> PullCommand {
+    PullCommand {
         tube: name(queue),
-        max,
+        messages_max,
         bytes_max: 1_000_000,
         timeout: None,
         wait: Some(Seconds(0)),
         lease: true,
-        request: None,
-        only: None,
-        runs: false,
+        idempotency_key: None,
+        only_message: None,
+        consecutive: false,
         worker: None,
     }
 }
 
-impl Story {
-    fn told(&mut self, who: SessionId, command: Command) -> Told {
-        match self.answer(who, command) {
-            Answer::Told(told) => *told,
-            other => panic!("not what a queue answers: {other:?}"),
+impl Fixture {
+    fn managed_reply(&mut self, session: SessionId, command: Command) -> ManagedReply {
+        match self.request(session, command) {
+            CommandReply::Managed(reply) => *reply,
+            other => panic!("not a managed-queue reply: {other:?}"),
         }
     }
 
-    fn queue(&mut self, who: SessionId, queue: &str, policy: Policy) {
-        let told = self.sets(who, queue, policy);
-        assert!(matches!(told, Told::Set { .. }), "{told:?}");
+    fn configure_queue(&mut self, session: SessionId, queue: &str, policy: Policy) {
+        let reply = self.set_queue(session, queue, policy);
+        assert!(matches!(reply, ManagedReply::QueueSet { .. }), "{reply:?}");
     }
 
-    fn sets(&mut self, who: SessionId, queue: &str, policy: Policy) -> Told {
+    fn set_queue(&mut self, session: SessionId, queue: &str, policy: Policy) -> ManagedReply {
         let set = SetQueue {
             tube: name(queue),
             version: None,
             policy,
             salt: 7,
-            notes: Bytes::new(),
+            annotations: Bytes::new(),
         };
-        self.told(who, Command::SetQueue(Box::new(set)))
+        self.managed_reply(session, Command::SetQueue(Box::new(set)))
     }
 
-    fn drops(&mut self, who: SessionId, queue: &str) -> Told {
-        let drop = DropQueue {
+    fn drop_queue(&mut self, session: SessionId, queue: &str) -> ManagedReply {
+        let command = DropQueue {
             tube: name(queue),
             version: None,
             purge: None,
         };
-        self.told(who, Command::DropQueue(Box::new(drop)))
+        self.managed_reply(session, Command::DropQueue(Box::new(command)))
     }
 
-    fn sends_all(&mut self, who: SessionId, queue: &str, messages: Vec<Message>) -> Vec<Sent> {
-        let send = Send {
+    fn send_messages(
+        &mut self,
+        session: SessionId,
+        queue: &str,
+        messages: Vec<Message>,
+    ) -> Vec<SendOutcome> {
+        let send = SendCommand {
             tube: name(queue),
-            request: None,
+            idempotency_key: None,
             messages,
         };
-        match self.told(who, Command::Send(Box::new(send))) {
-            Told::Sent(sent) => sent,
+        match self.managed_reply(session, Command::Send(Box::new(send))) {
+            ManagedReply::Sent(sent) => sent,
             other => panic!("not sent: {other:?}"),
         }
     }
 
-    fn sends(&mut self, who: SessionId, queue: &str, message: Message) -> JobId {
-        match self.sends_all(who, queue, vec![message])[..] {
-            [Sent::New(job)] => job,
+    fn send_message(&mut self, session: SessionId, queue: &str, message: Message) -> JobId {
+        match self.send_messages(session, queue, vec![message])[..] {
+            [SendOutcome::New(job)] => job,
             ref other => panic!("not one new message: {other:?}"),
         }
     }
 
-    fn pulls(&mut self, who: SessionId, pull: Pull) -> Vec<Pulled> {
-        match self.told(who, Command::Pull(Box::new(pull))) {
-            Told::Pulled(pulled) => pulled,
+    fn pull_messages(&mut self, session: SessionId, pull: PullCommand) -> Vec<PulledMessage> {
+        match self.managed_reply(session, Command::Pull(Box::new(pull))) {
+            ManagedReply::Pulled(pulled) => pulled,
             other => panic!("not pulled: {other:?}"),
         }
     }
 
     /// The one message that a lease gets, if there is one.
-    fn leases(&mut self, who: SessionId, queue: &str) -> Option<Pulled> {
-        let pulled = self.pulls(who, pull(queue, 1));
+    fn lease_one(&mut self, session: SessionId, queue: &str) -> Option<PulledMessage> {
+        let pulled = self.pull_messages(session, pull(queue, 1));
         assert!(pulled.len() <= 1);
         pulled.first().copied()
     }
 
-    fn settles(&mut self, who: SessionId, queue: &str, lease: Pulled, end: End) -> Settled {
-        let settle = Settle {
+    fn settle(
+        &mut self,
+        session: SessionId,
+        queue: &str,
+        lease: PulledMessage,
+        disposition: Disposition,
+    ) -> SettleOutcome {
+        let command = SettleCommand {
             tube: name(queue),
-            items: vec![Settling {
+            items: vec![Settlement {
                 response: None,
                 job: lease.job,
                 attempt: lease.attempt,
-                end,
+                disposition,
             }],
         };
-        match self.told(who, Command::Settle(Box::new(settle))) {
-            Told::Settled(settled) => settled[0],
+        match self.managed_reply(session, Command::Settle(Box::new(command))) {
+            ManagedReply::Settled(settled) => settled[0],
             other => panic!("not settled: {other:?}"),
         }
     }
 
     /// Processes messages one at a time until none is deliverable.
-    fn drains(&mut self, who: SessionId, queue: &str) -> Vec<JobId> {
+    fn drain(&mut self, session: SessionId, queue: &str) -> Vec<JobId> {
         std::iter::from_fn(|| {
-            let lease = self.leases(who, queue)?;
-            self.settles(who, queue, lease, End::Done);
+            let lease = self.lease_one(session, queue)?;
+            self.settle(session, queue, lease, Disposition::Ack);
             Some(lease.job)
         })
         .collect()
     }
 
-    fn rejects_next(&mut self, who: SessionId, queue: &str) {
-        let lease = self.leases(who, queue).unwrap();
-        self.settles(
-            who,
+    fn reject_next(&mut self, session: SessionId, queue: &str) {
+        let lease = self.lease_one(session, queue).unwrap();
+        self.settle(
+            session,
             queue,
             lease,
-            End::Dead {
+            Disposition::Reject {
                 error: String::new(),
             },
         );
     }
 
-    fn fails(&mut self, who: SessionId, queue: &str, lease: Pulled) -> Settled {
-        let end = End::Fail {
+    fn fail_lease(
+        &mut self,
+        session: SessionId,
+        queue: &str,
+        lease: PulledMessage,
+    ) -> SettleOutcome {
+        let disposition = Disposition::Fail {
             delay_ms: 0,
             error: "no".to_owned(),
         };
-        self.settles(who, queue, lease, end)
+        self.settle(session, queue, lease, disposition)
     }
 
-    fn acts(&mut self, who: SessionId, queue: &str, jobs: &[JobId], action: Action) -> Told {
-        let act = Act {
+    fn apply_bulk(
+        &mut self,
+        session: SessionId,
+        queue: &str,
+        jobs: &[JobId],
+        action: BulkOperation,
+    ) -> ManagedReply {
+        let command = BulkCommand {
             tube: name(queue),
             jobs: jobs.to_vec(),
             phase: None,
-            before: self.machine.before(),
+            cutoff: self.machine.cutoff(),
             action,
         };
-        self.told(who, Command::Act(Box::new(act)))
+        self.managed_reply(session, Command::Bulk(Box::new(command)))
     }
 
     /// The client's connection breaks while its node goes on.
-    fn is_lost(&mut self, who: SessionId) {
-        let unseen = Unseen::default();
+    fn disconnect(&mut self, session: SessionId) {
+        let undelivered = UndeliveredJobs::default();
         let close = Command::CloseSession {
-            unseen,
+            undelivered,
             lost: true,
             keep_ms: 0,
         };
-        assert_eq!(self.says(who, close), Verdict::Silent);
+        assert_eq!(self.submit(session, close), CommandStatus::NoReply);
     }
 
     fn message(&self, job: JobId) -> MessageView {

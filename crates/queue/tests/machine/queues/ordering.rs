@@ -1,26 +1,28 @@
 //! Order within a key when messages return or move, and the turn of messages without a key.
 
-use trellis_queue::managed::{Exhausted, Imported, ImportedDeath, PerKey, Reason};
+use trellis_queue::managed::{
+    DeadLetterReason, ExhaustedAction, ImportedDeadLetter, ImportedState, PerKeyPolicy,
+};
 
 use super::*;
 
 fn fifo() -> Policy {
     Policy {
-        per_key: PerKey {
+        per_key: PerKeyPolicy {
             ordered: true,
-            ..PerKey::default()
+            ..PerKeyPolicy::default()
         },
-        exhausted: Some(Exhausted::Bury),
-        ..twice()
+        exhausted: Some(ExhaustedAction::Bury),
+        ..two_retries()
     }
 }
 
 /// Queue `a`, whose dead letters go to `b`, with three messages of one key and rising urgency.
-fn three() -> (Story, SessionId, [JobId; 3]) {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "b", fifo());
-    story.queue(
-        ann,
+fn setup_three_messages() -> (Fixture, SessionId, [JobId; 3]) {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "b", fifo());
+    fixture.configure_queue(
+        client,
         "a",
         Policy {
             dead_letter_queue: Some(name("b")),
@@ -28,78 +30,83 @@ fn three() -> (Story, SessionId, [JobId; 3]) {
         },
     );
     let jobs = [3, 2, 1].map(|priority| {
-        story.sends(
-            ann,
+        fixture.send_message(
+            client,
             "a",
             Message {
                 priority: Priority(priority),
-                ..of_key("k")
+                ..keyed_message("k")
             },
         )
     });
-    (story, ann, jobs)
+    (fixture, client, jobs)
 }
 
-fn dead_letters(story: &Story, queue: &str) -> Vec<JobId> {
-    let found = story
+fn dead_letters(fixture: &Fixture, queue: &str) -> Vec<JobId> {
+    let found = fixture
         .machine
         .dead_letters(&name(queue), None, 10, 10, |_| true)
         .unwrap();
-    found.messages.iter().map(|it| it.job).collect()
+    found.messages.iter().map(|message| message.job).collect()
 }
 
 #[test]
 fn neither_priority_nor_a_release_to_the_back_reorders_a_key() {
-    let (mut story, ann, jobs) = three();
-    let lease = story.leases(ann, "a").unwrap();
-    story.settles(
-        ann,
+    let (mut fixture, client, jobs) = setup_three_messages();
+    let lease = fixture.lease_one(client, "a").unwrap();
+    fixture.settle(
+        client,
         "a",
         lease,
-        End::Release {
+        Disposition::Release {
             delay_ms: 0,
-            order: Order::Back,
+            position: QueuePosition::Back,
             priority: Some(Priority(9)),
         },
     );
-    assert_eq!(story.drains(ann, "a"), jobs);
+    assert_eq!(fixture.drain(client, "a"), jobs);
 }
 
 #[test]
 fn redriven_messages_keep_their_order_and_precede_later_ones() {
-    let (mut story, ann, [one, two, three]) = three();
-    (0..3).for_each(|_| story.rejects_next(ann, "a"));
-    story.acts(ann, "b", &[three, one, two], Action::Redrive);
-    let four = story.sends(ann, "a", of_key("k"));
-    assert_eq!(story.drains(ann, "a"), [one, two, three, four]);
+    let (mut fixture, client, [one, two, three]) = setup_three_messages();
+    (0..3).for_each(|_| fixture.reject_next(client, "a"));
+    fixture.apply_bulk(client, "b", &[three, one, two], BulkOperation::Redrive);
+    let four = fixture.send_message(client, "a", keyed_message("k"));
+    assert_eq!(fixture.drain(client, "a"), [one, two, three, four]);
 }
 
 #[test]
 fn a_moved_message_keeps_its_backoff_and_blocks_its_key() {
-    let (mut story, ann, jobs @ [one, two, three]) = three();
-    let lease = story.leases(ann, "a").unwrap();
-    story.fails(ann, "a", lease);
-    let listed = story
+    let (mut fixture, client, jobs @ [one, two, three]) = setup_three_messages();
+    let lease = fixture.lease_one(client, "a").unwrap();
+    fixture.fail_lease(client, "a", lease);
+    let listed = fixture
         .machine
         .keyed_messages(&name("a"), None, None, 10, 10, |_| true)
         .unwrap();
-    assert!(listed.messages.iter().map(|it| it.job).eq(jobs));
-    story.acts(ann, "a", &[two, three, one], Action::Move(name("b")));
-    assert_eq!(story.drains(ann, "b"), []);
-    assert_eq!(story.at(13).drains(ann, "b"), jobs);
+    assert!(listed.messages.iter().map(|message| message.job).eq(jobs));
+    fixture.apply_bulk(
+        client,
+        "a",
+        &[two, three, one],
+        BulkOperation::Move(name("b")),
+    );
+    assert_eq!(fixture.drain(client, "b"), []);
+    assert_eq!(fixture.at(13).drain(client, "b"), jobs);
 }
 
 #[test]
 fn a_kick_gives_a_waiting_worker_the_earliest_message() {
-    let (mut story, ann, [one, two, three]) = three();
+    let (mut fixture, client, [one, two, three]) = setup_three_messages();
     for job in [three, two, one] {
-        story.reserves_job(ann, job);
-        story.bury(ann, job, 0);
+        fixture.reserve_job(client, job);
+        fixture.bury(client, job, 0);
     }
-    let bob = story.person();
-    story.waits(bob, &["a"]);
-    story.kick(ann, "a", 3);
-    assert_eq!(story.gets(bob), Some(one));
+    let worker = fixture.new_session();
+    fixture.reserve_blocking(worker, &["a"]);
+    fixture.kick(client, "a", 3);
+    assert_eq!(fixture.take_received_job(worker), Some(one));
 }
 
 #[test]
@@ -110,98 +117,101 @@ fn nothing_moves_unless_everything_fits() {
                 messages_max: Some(2),
                 ..fifo()
             },
-            Refusal::QueueFull,
+            QueueError::QueueFull,
         ),
         (
             Policy {
                 bytes_max: Some(2),
                 ..fifo()
             },
-            Refusal::QueueFull,
+            QueueError::QueueFull,
         ),
         (
             Policy {
                 closed: true,
                 ..fifo()
             },
-            Refusal::Closed,
+            QueueError::Closed,
         ),
     ];
-    for (policy, refusal) in targets {
-        let (mut story, ann, jobs) = three();
-        story.queue(ann, "b", policy.clone());
+    for (policy, error) in targets {
+        let (mut fixture, client, jobs) = setup_three_messages();
+        fixture.configure_queue(client, "b", policy.clone());
         assert_eq!(
-            story.acts(ann, "a", &jobs, Action::Move(name("b"))),
-            Told::Refused(refusal)
+            fixture.apply_bulk(client, "a", &jobs, BulkOperation::Move(name("b"))),
+            ManagedReply::Refused(error)
         );
         // Dead letters ignore the limits: they have nowhere else to go.
-        (0..3).for_each(|_| story.rejects_next(ann, "a"));
-        story.queue(ann, "a", policy);
-        story.acts(ann, "b", &jobs, Action::Redrive);
-        assert_eq!(story.drains(ann, "b"), jobs);
+        (0..3).for_each(|_| fixture.reject_next(client, "a"));
+        fixture.configure_queue(client, "a", policy);
+        fixture.apply_bulk(client, "b", &jobs, BulkOperation::Redrive);
+        assert_eq!(fixture.drain(client, "b"), jobs);
     }
 }
 
 #[test]
-fn dead_letters_are_found_after_a_second_death_a_new_setting_or_an_import() {
-    let (mut story, ann, [one, two, three]) = three();
-    story.rejects_next(ann, "a");
-    story.rejects_next(ann, "b");
-    story.queue(ann, "a", fifo());
-    let death = Some(ImportedDeath {
+fn dead_letters_are_listed_after_a_second_rejection_a_policy_change_or_an_import() {
+    let (mut fixture, client, [one, two, three]) = setup_three_messages();
+    fixture.reject_next(client, "a");
+    fixture.reject_next(client, "b");
+    fixture.configure_queue(client, "a", fifo());
+    let dead_letter = Some(ImportedDeadLetter {
         queue: name("a"),
-        reason: Reason::Retries,
+        reason: DeadLetterReason::RetriesExhausted,
         age_ms: 0,
         failures: 3,
     });
-    let imported = Some(Box::new(Imported {
-        death,
-        ..Imported::default()
+    let imported = Some(Box::new(ImportedState {
+        dead_letter,
+        ..ImportedState::default()
     }));
-    let four = story.sends(
-        ann,
+    let four = fixture.send_message(
+        client,
         "b",
         Message {
             imported,
-            ..of_key("k")
+            ..keyed_message("k")
         },
     );
-    assert_eq!(dead_letters(&story, "a"), [one, four]);
+    assert_eq!(dead_letters(&fixture, "a"), [one, four]);
     assert_eq!(
-        story.acts(ann, "a", &[four, one], Action::Retry),
-        Told::Acted(2)
+        fixture.apply_bulk(client, "a", &[four, one], BulkOperation::Retry),
+        ManagedReply::BulkApplied(2)
     );
-    assert_eq!(story.drains(ann, "a"), [two, three, one, four]);
+    assert_eq!(fixture.drain(client, "a"), [two, three, one, four]);
 }
 
 #[test]
-fn a_pull_out_of_turn_respects_keys() {
-    let (mut story, ann, [_, two, _]) = three();
-    let other = story.sends(ann, "a", of_key("other"));
-    let only = |job| Pull {
-        only: Some(job),
+fn a_pull_by_id_respects_key_order() {
+    let (mut fixture, client, [_, two, _]) = setup_three_messages();
+    let other = fixture.send_message(client, "a", keyed_message("other"));
+    let pull_by_id = |job| PullCommand {
+        only_message: Some(job),
         ..pull("a", 1)
     };
-    assert_eq!(story.pulls(ann, only(two)), []);
-    assert_eq!(story.pulls(ann, only(other))[0].job, other);
+    assert_eq!(fixture.pull_messages(client, pull_by_id(two)), []);
+    assert_eq!(
+        fixture.pull_messages(client, pull_by_id(other))[0].job,
+        other
+    );
 }
 
 #[test]
 fn messages_without_a_key_share_one_turn() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "q", twice());
-    let [a, b, c] = [(); 3].map(|()| story.sends(ann, "q", message("no key")));
-    story.queue(
-        ann,
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", two_retries());
+    let [a, b, c] = [(); 3].map(|()| fixture.send_message(client, "q", message("no key")));
+    fixture.configure_queue(
+        client,
         "q",
         Policy {
-            per_key: PerKey {
+            per_key: PerKeyPolicy {
                 fair: true,
-                ..PerKey::default()
+                ..PerKeyPolicy::default()
             },
-            ..twice()
+            ..two_retries()
         },
     );
-    let [x, y] = [(); 2].map(|()| story.sends(ann, "q", of_key("k")));
-    assert_eq!(story.drains(ann, "q"), [a, x, b, y, c]);
+    let [x, y] = [(); 2].map(|()| fixture.send_message(client, "q", keyed_message("k")));
+    assert_eq!(fixture.drain(client, "q"), [a, x, b, y, c]);
 }

@@ -1,183 +1,210 @@
 //! Leases: who names the newest one is heard.
 
-use trellis_queue::managed::Request;
+use trellis_queue::managed::IdempotencyKey;
 
 use super::*;
 
 #[test]
 fn a_lease_survives_its_connection_and_its_node_and_ends_by_time() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let job = story.sends(ann, "mail", message("hello"));
-    let lease = story.leases(ann, "mail").expect("it is there");
-    story.is_lost(ann);
-    story.leader(trellis_queue::LeaderCommand::ExpireOrigin(
-        super::super::story::origin(1, 1),
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let job = fixture.send_message(client, "mail", message("hello"));
+    let lease = fixture
+        .lease_one(client, "mail")
+        .expect("a message is ready");
+    fixture.disconnect(client);
+    fixture.apply_leader_command(trellis_queue::LeaderCommand::ExpireIncarnation(
+        super::super::fixture::incarnation(1, 1),
     ));
-    assert_eq!(story.message(job).phase, Phase::InFlight);
-    let bob = story.person_at(super::super::story::origin(2, 1));
+    assert_eq!(fixture.message(job).phase, Phase::InFlight);
+    let worker = fixture.new_session_on(super::super::fixture::incarnation(2, 1));
     assert_eq!(
-        story
+        fixture
             .at(30)
-            .settles(bob, "mail", lease, End::Extend(Seconds(60))),
-        Settled::Done
+            .settle(worker, "mail", lease, Disposition::Extend(Seconds(60))),
+        SettleOutcome::Applied
     );
-    story.at(89).tick();
-    assert_eq!(story.message(job).phase, Phase::InFlight);
-    story.at(91).tick();
-    let view = story.message(job);
+    fixture.at(89).tick();
+    assert_eq!(fixture.message(job).phase, Phase::InFlight);
+    fixture.at(91).tick();
+    let view = fixture.message(job);
     // Its node died meanwhile, so the timeout does not count.
     assert_eq!((view.phase, view.failures), (Phase::Ready, 0));
 }
 
 #[test]
-fn an_older_lease_changes_nothing_and_work_that_was_done_late_is_not_repeated() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let job = story.sends(ann, "mail", message("hello"));
-    let first = story.leases(ann, "mail").expect("it is there");
-    story.at(31).tick();
+fn a_stale_lease_changes_nothing_and_a_late_ack_removes_the_message() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let job = fixture.send_message(client, "mail", message("hello"));
+    let first = fixture
+        .lease_one(client, "mail")
+        .expect("a message is ready");
+    fixture.at(31).tick();
     assert_eq!(
-        story.fails(ann, "mail", first),
-        Settled::Stale(1),
-        "counted"
+        fixture.fail_lease(client, "mail", first),
+        SettleOutcome::Stale(1),
+        "the timeout has already ended this attempt"
     );
-    let second = story.at(60).leases(ann, "mail").expect("it is back");
+    let second = fixture
+        .at(60)
+        .lease_one(client, "mail")
+        .expect("the backoff has ended");
     assert_eq!(second.attempt, 2);
     assert_eq!(
-        story.settles(ann, "mail", first, End::Done),
-        Settled::Stale(2)
+        fixture.settle(client, "mail", first, Disposition::Ack),
+        SettleOutcome::Stale(2)
     );
-    assert_eq!(story.state(job), "reserved");
-    story.at(91).tick();
-    assert_eq!(story.settles(ann, "mail", second, End::Done), Settled::Late);
+    assert_eq!(fixture.state(job), "reserved");
+    fixture.at(91).tick();
     assert_eq!(
-        story.settles(ann, "mail", second, End::Done),
-        Settled::Unknown
+        fixture.settle(client, "mail", second, Disposition::Ack),
+        SettleOutcome::Late
     );
-    let never = Pulled {
+    assert_eq!(
+        fixture.settle(client, "mail", second, Disposition::Ack),
+        SettleOutcome::Unknown
+    );
+    let never_granted = PulledMessage {
         attempt: 0,
         ..second
     };
     assert_eq!(
-        story.settles(ann, "mail", never, End::Done),
-        Settled::Unknown
+        fixture.settle(client, "mail", never_granted, Disposition::Ack),
+        SettleOutcome::Unknown
     );
 }
 
 #[test]
-fn work_that_was_done_is_taken_out_of_the_dead_letter_queue() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "dead", Policy::default());
+fn a_late_ack_removes_the_message_from_the_dead_letter_queue() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "dead", Policy::default());
     let policy = Policy {
         max_retries: Some(0),
         dead_letter_queue: Some(name("dead")),
         ..Policy::default()
     };
-    story.queue(ann, "mail", policy);
-    let job = story.sends(ann, "mail", message("hello"));
-    let lease = story.leases(ann, "mail").expect("it is there");
-    story.at(31).tick();
-    assert_eq!(story.message(job).queue, name("dead"));
-    assert_eq!(story.settles(ann, "mail", lease, End::Done), Settled::Late);
-    assert_eq!(story.state(job), "gone");
+    fixture.configure_queue(client, "mail", policy);
+    let job = fixture.send_message(client, "mail", message("hello"));
+    let lease = fixture
+        .lease_one(client, "mail")
+        .expect("a message is ready");
+    fixture.at(31).tick();
+    assert_eq!(fixture.message(job).queue, name("dead"));
+    assert_eq!(
+        fixture.settle(client, "mail", lease, Disposition::Ack),
+        SettleOutcome::Late
+    );
+    assert_eq!(fixture.state(job), "gone");
 }
 
 #[test]
-fn a_release_is_no_failure() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    story.sends(ann, "mail", message("hello"));
+fn a_release_is_not_a_failure() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    fixture.send_message(client, "mail", message("hello"));
     for _ in 0..10 {
-        let lease = story.leases(ann, "mail").expect("it is there");
-        let end = End::Release {
+        let lease = fixture
+            .lease_one(client, "mail")
+            .expect("a message is ready");
+        let release = Disposition::Release {
             delay_ms: 0,
-            order: Order::Own,
+            position: QueuePosition::Default,
             priority: None,
         };
-        assert_eq!(story.settles(ann, "mail", lease, end), Settled::Done);
+        assert_eq!(
+            fixture.settle(client, "mail", lease, release),
+            SettleOutcome::Applied
+        );
     }
-    assert_eq!(story.totals("mail").failed, 0);
+    assert_eq!(fixture.totals("mail").failed, 0);
 }
 
 #[test]
-fn a_pull_waits_and_gets_what_comes_up_to_its_bounds() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let bob = story.person();
-    let waiting = Pull {
+fn a_blocked_pull_gets_up_to_its_maximum_or_times_out() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let worker = fixture.new_session();
+    let waiting = PullCommand {
         wait: Some(Seconds(20)),
         ..pull("mail", 3)
     };
     assert_eq!(
-        story.says(bob, Command::Pull(Box::new(waiting.clone()))),
-        Verdict::Parked
+        fixture.submit(worker, Command::Pull(Box::new(waiting.clone()))),
+        CommandStatus::Blocked
     );
-    story.pause(ann, "mail", 10);
+    fixture.pause(client, "mail", 10);
     for body in ["a", "b", "c", "d"] {
-        story.sends(ann, "mail", message(body));
+        fixture.send_message(client, "mail", message(body));
     }
-    assert!(story.hears(bob).is_empty());
-    story.at(10).tick();
-    let heard = story.hears(bob);
-    let [Answer::Told(told)] = &heard[..] else {
-        panic!("{heard:?}")
+    assert!(fixture.take_replies(worker).is_empty());
+    fixture.at(10).tick();
+    let replies = fixture.take_replies(worker);
+    let [CommandReply::Managed(reply)] = &replies[..] else {
+        panic!("{replies:?}")
     };
-    assert!(matches!(&**told, Told::Pulled(pulled) if pulled.len() == 3));
+    assert!(matches!(&**reply, ManagedReply::Pulled(pulled) if pulled.len() == 3));
 
-    story.leases(ann, "mail");
+    fixture.lease_one(client, "mail");
     assert_eq!(
-        story.says(bob, Command::Pull(Box::new(waiting))),
-        Verdict::Parked
+        fixture.submit(worker, Command::Pull(Box::new(waiting))),
+        CommandStatus::Blocked
     );
-    story.at(30).tick();
-    let nothing = Answer::Told(Box::new(Told::Pulled(vec![])));
-    assert_eq!(story.hears(bob), [nothing]);
+    fixture.at(30).tick();
+    let empty_reply = CommandReply::Managed(Box::new(ManagedReply::Pulled(vec![])));
+    assert_eq!(fixture.take_replies(worker), [empty_reply]);
 }
 
 #[test]
-fn a_repeated_pull_gets_the_leases_that_still_run_or_takes_over_the_wait() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let named = Pull {
+fn a_retried_pull_replays_active_leases_or_replaces_the_blocked_pull() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let idempotent = PullCommand {
         wait: Some(Seconds(20)),
-        request: Some(Request {
+        idempotency_key: Some(IdempotencyKey {
             hash: [1, 2],
-            scoped: None,
+            scoped_hash: None,
             fingerprint: 3,
         }),
         ..pull("mail", 10)
     };
-    let again = || Command::Pull(Box::new(named.clone()));
-    let (bob, cid) = (story.person(), story.person());
-    assert_eq!(story.says(bob, again()), Verdict::Parked);
-    assert_eq!(story.says(cid, again()), Verdict::Parked);
-    let nothing = Answer::Told(Box::new(Told::Pulled(vec![])));
-    assert_eq!(story.hears(bob), [nothing], "he has gone anyway");
-    let job = story.sends(ann, "mail", message("hello"));
-    assert!(story.hears(bob).is_empty());
-    assert_eq!(story.hears(cid).len(), 1);
+    let retry = || Command::Pull(Box::new(idempotent.clone()));
+    let (worker, second_worker) = (fixture.new_session(), fixture.new_session());
+    assert_eq!(fixture.submit(worker, retry()), CommandStatus::Blocked);
+    assert_eq!(
+        fixture.submit(second_worker, retry()),
+        CommandStatus::Blocked
+    );
+    let empty_reply = CommandReply::Managed(Box::new(ManagedReply::Pulled(vec![])));
+    assert_eq!(
+        fixture.take_replies(worker),
+        [empty_reply],
+        "the retry ends the original pull"
+    );
+    let job = fixture.send_message(client, "mail", message("hello"));
+    assert!(fixture.take_replies(worker).is_empty());
+    assert_eq!(fixture.take_replies(second_worker).len(), 1);
 
-    let other = story.sends(ann, "mail", message("other"));
-    let replayed = story.pulls(ann, named.clone());
+    let other = fixture.send_message(client, "mail", message("other"));
+    let replayed = fixture.pull_messages(client, idempotent.clone());
     assert_eq!(replayed.len(), 1, "not the other one: {replayed:?}");
     assert!(replayed[0].job == job && replayed[0].replayed);
-    story.settles(ann, "mail", replayed[0], End::Done);
-    assert_eq!(story.pulls(ann, named), []);
-    assert_eq!(story.message(other).phase, Phase::Ready);
+    fixture.settle(client, "mail", replayed[0], Disposition::Ack);
+    assert_eq!(fixture.pull_messages(client, idempotent), []);
+    assert_eq!(fixture.message(other).phase, Phase::Ready);
 }
 
 #[test]
-fn who_waits_for_a_queue_that_is_dropped_is_told() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let bob = story.person();
-    let waiting = Pull {
+fn a_blocked_pull_fails_when_its_queue_is_dropped() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let worker = fixture.new_session();
+    let waiting = PullCommand {
         wait: None,
         ..pull("mail", 1)
     };
-    story.says(bob, Command::Pull(Box::new(waiting)));
-    story.drops(ann, "mail");
-    let gone = Answer::Told(Box::new(Told::Refused(Refusal::NoQueue)));
-    assert_eq!(story.hears(bob), [gone]);
+    fixture.submit(worker, Command::Pull(Box::new(waiting)));
+    fixture.drop_queue(client, "mail");
+    let no_queue = CommandReply::Managed(Box::new(ManagedReply::Refused(QueueError::NoQueue)));
+    assert_eq!(fixture.take_replies(worker), [no_queue]);
 }

@@ -5,10 +5,10 @@
 
 use proptest::{collection::vec, option, prelude::*};
 use trellis_queue::{
-    Content, LeaderCommand, Machine, Protocol, Row, WorkerInfo,
+    EntryContent, LeaderCommand, Machine, Protocol, Row, WorkerInfo,
     managed::{
-        Dedup, DedupMode, DocumentKind, Exhausted, Imported, ImportedDeath, PerKey, Purge, Rate,
-        Reason, ReplaceDocument, Request,
+        DeadLetterReason, Dedup, DedupMode, DocumentKind, ExhaustedAction, IdempotencyKey,
+        ImportedDeadLetter, ImportedState, PerKeyPolicy, Purge, Rate, ReplaceDocument,
     },
 };
 
@@ -30,33 +30,33 @@ fn policy() -> impl Strategy<Value = Policy> {
         option::of(1..20_u32),
     );
     let keys = (option::of(1..3_u32), any::<bool>(), any::<bool>());
-    let ends = (
+    let exhaustion = (
         option::of(0..3_u32),
         option::of(queue()),
         option::of(any::<bool>()),
         prop::bool::weighted(0.1),
     );
     let history = (option::weighted(0.7, 1..20_u32), option::of(100..2_000_u64));
-    (limits, keys, ends, history).prop_map(|(limits, keys, ends, history)| Policy {
+    (limits, keys, exhaustion, history).prop_map(|(limits, keys, exhaustion, history)| Policy {
         history: history.0.map(Seconds),
         history_bytes: history.1,
-        max_retries: ends.0,
+        max_retries: exhaustion.0,
         retry_delay: Seconds(1),
-        dead_letter_queue: ends.1,
-        exhausted: ends.2.map(|bury| match bury {
-            true => Exhausted::Bury,
-            false => Exhausted::Drop,
+        dead_letter_queue: exhaustion.1,
+        exhausted: exhaustion.2.map(|bury| match bury {
+            true => ExhaustedAction::Bury,
+            false => ExhaustedAction::Drop,
         }),
-        closed: ends.3,
-        messages_max: limits.0.map(|most| most * 4),
+        closed: exhaustion.3,
+        messages_max: limits.0.map(|limit| limit * 4),
         concurrency: limits.1,
-        rate: limits.2.map(|(starts, burst)| Rate {
-            starts,
+        rate: limits.2.map(|(deliveries, burst)| Rate {
+            deliveries,
             per: Seconds(1),
             burst,
         }),
         retention: limits.3.map(Seconds),
-        per_key: PerKey {
+        per_key: PerKeyPolicy {
             concurrency: keys.0,
             ordered: keys.1,
             fair: keys.2,
@@ -65,11 +65,15 @@ fn policy() -> impl Strategy<Value = Policy> {
     })
 }
 
-fn order() -> impl Strategy<Value = Order> {
-    prop::sample::select(vec![Order::Own, Order::Back, Order::Front])
+fn position() -> impl Strategy<Value = QueuePosition> {
+    prop::sample::select(vec![
+        QueuePosition::Default,
+        QueuePosition::Back,
+        QueuePosition::Front,
+    ])
 }
 
-fn a_message() -> impl Strategy<Value = Message> {
+fn any_message() -> impl Strategy<Value = Message> {
     let mode = prop::sample::select(vec![
         DedupMode::Window,
         DedupMode::UntilStarted,
@@ -87,7 +91,7 @@ fn a_message() -> impl Strategy<Value = Message> {
     (
         0..3_u32,
         0..3_000_u64,
-        order(),
+        position(),
         key,
         dedup,
         imported(),
@@ -95,73 +99,77 @@ fn a_message() -> impl Strategy<Value = Message> {
         any::<bool>(),
     )
         .prop_map(
-            |(priority, delay, order, key, dedup, imported, trailer_bytes, in_turn)| Message {
-                trailer_bytes,
-                in_turn,
-                ttr: in_turn.then_some(Seconds(2)),
-                imported,
-                priority: Priority(priority),
-                delay_ms: delay.saturating_sub(2_000),
-                order,
-                key: key.map(str::to_owned),
-                dedup,
-                ..message("body")
+            |(priority, delay, position, key, dedup, imported, trailer_bytes, keeps_key_order)| {
+                Message {
+                    trailer_bytes,
+                    keeps_key_order,
+                    ttr: keeps_key_order.then_some(Seconds(2)),
+                    imported,
+                    priority: Priority(priority),
+                    delay_ms: delay.saturating_sub(2_000),
+                    position,
+                    key: key.map(str::to_owned),
+                    dedup,
+                    ..message("body")
+                }
             },
         )
 }
 
-fn imported() -> impl Strategy<Value = Option<Box<Imported>>> {
+fn imported() -> impl Strategy<Value = Option<Box<ImportedState>>> {
     let state =
         (0..3_u32, any::<bool>(), option::of(queue())).prop_map(|(failures, buried, source)| {
-            Box::new(Imported {
+            Box::new(ImportedState {
                 failures,
                 attempts: failures,
                 buried,
-                death: source.map(|queue| ImportedDeath {
+                dead_letter: source.map(|queue| ImportedDeadLetter {
                     queue,
-                    reason: Reason::Retries,
+                    reason: DeadLetterReason::RetriesExhausted,
                     age_ms: 9,
                     failures,
                 }),
-                ..Imported::default()
+                ..ImportedState::default()
             })
         });
     option::weighted(0.2, state)
 }
 
-fn request() -> impl Strategy<Value = Option<Request>> {
+fn request() -> impl Strategy<Value = Option<IdempotencyKey>> {
     option::weighted(0.3, (0..3_u64, option::of(2..4_u64), 0..2_u64)).prop_map(|request| {
-        request.map(|(hash, caller, fingerprint)| Request {
+        request.map(|(hash, caller, fingerprint)| IdempotencyKey {
             hash: [hash, 1],
-            scoped: caller.map(|caller| [hash, caller]),
+            scoped_hash: caller.map(|caller| [hash, caller]),
             fingerprint,
         })
     })
 }
 
-fn send() -> impl Strategy<Value = Send> {
-    (queue(), request(), vec(a_message(), 1..4)).prop_map(|(tube, request, messages)| Send {
-        tube,
-        request,
-        messages,
+fn send() -> impl Strategy<Value = SendCommand> {
+    (queue(), request(), vec(any_message(), 1..4)).prop_map(|(tube, idempotency_key, messages)| {
+        SendCommand {
+            tube,
+            idempotency_key,
+            messages,
+        }
     })
 }
 
-fn end() -> impl Strategy<Value = End> {
+fn disposition() -> impl Strategy<Value = Disposition> {
     let error = || "why".to_owned();
     prop_oneof![
-        Just(End::Done),
-        (0..2_000_u64).prop_map(move |delay_ms| End::Fail {
+        Just(Disposition::Ack),
+        (0..2_000_u64).prop_map(move |delay_ms| Disposition::Fail {
             delay_ms,
             error: error()
         }),
-        (order(), option::of(0..3_u32)).prop_map(|(order, priority)| End::Release {
+        (position(), option::of(0..3_u32)).prop_map(|(position, priority)| Disposition::Release {
             delay_ms: 0,
-            order,
+            position,
             priority: priority.map(Priority)
         }),
-        (0..5_u32).prop_map(|seconds| End::Extend(Seconds(seconds))),
-        Just(End::Dead { error: error() }),
+        (0..5_u32).prop_map(|seconds| Disposition::Extend(Seconds(seconds))),
+        Just(Disposition::Reject { error: error() }),
     ]
 }
 
@@ -171,7 +179,7 @@ fn command() -> impl Strategy<Value = Command> {
         version: None,
         policy,
         salt: 3,
-        notes: Bytes::new(),
+        annotations: Bytes::new(),
     });
     let pull = (
         queue(),
@@ -182,43 +190,51 @@ fn command() -> impl Strategy<Value = Command> {
         option::weighted(0.2, job()),
         any::<bool>(),
     );
-    let pull = pull.prop_map(|(tube, max, wait, lease, request, only, runs)| Pull {
-        runs,
-        only,
-        worker: (max > 1).then(|| WorkerInfo::at(Protocol::Http, max.to_string())),
-        tube,
-        max,
-        bytes_max: 12,
-        timeout: Some(Seconds(3)),
-        wait: wait.map(Seconds),
-        lease,
-        request,
-    });
-    let settle = (queue(), vec((job(), 0..4_u32, end()), 1..3)).prop_map(|(tube, items)| Settle {
-        tube,
-        items: items
-            .into_iter()
-            .map(|(job, attempt, end)| Settling {
-                job,
-                attempt,
-                end,
-                response: None,
-            })
-            .collect(),
-    });
+    let pull = pull.prop_map(
+        |(tube, messages_max, wait, lease, idempotency_key, only_message, consecutive)| {
+            PullCommand {
+                consecutive,
+                only_message,
+                worker: (messages_max > 1)
+                    .then(|| WorkerInfo::from_address(Protocol::Http, messages_max.to_string())),
+                tube,
+                messages_max,
+                bytes_max: 12,
+                timeout: Some(Seconds(3)),
+                wait: wait.map(Seconds),
+                lease,
+                idempotency_key,
+            }
+        },
+    );
+    let settle =
+        (queue(), vec((job(), 0..4_u32, disposition()), 1..3)).prop_map(|(tube, items)| {
+            SettleCommand {
+                tube,
+                items: items
+                    .into_iter()
+                    .map(|(job, attempt, disposition)| Settlement {
+                        job,
+                        attempt,
+                        disposition,
+                        response: None,
+                    })
+                    .collect(),
+            }
+        });
     let action = prop_oneof![
-        any::<bool>().prop_map(|held| Action::Delete { held }),
-        Just(Action::Retry),
-        Just(Action::Redrive),
-        queue().prop_map(Action::Move),
+        any::<bool>().prop_map(|include_in_flight| BulkOperation::Delete { include_in_flight }),
+        Just(BulkOperation::Retry),
+        Just(BulkOperation::Redrive),
+        queue().prop_map(BulkOperation::Move),
     ];
-    let act = (queue(), vec(job(), 1..4), action).prop_map(|(tube, jobs, action)| Act {
+    let bulk = (queue(), vec(job(), 1..4), action).prop_map(|(tube, jobs, action)| BulkCommand {
         tube,
         jobs,
         phase: None,
-        before: Before {
-            job: u64::MAX,
-            sequence: u64::MAX,
+        cutoff: Cutoff {
+            next_job: u64::MAX,
+            next_sequence: u64::MAX,
         },
         action,
     });
@@ -232,13 +248,14 @@ fn command() -> impl Strategy<Value = Command> {
                 send,
             }
         });
-    let drop = (queue(), option::of(option::of(0..4_u64))).prop_map(|(tube, purge)| DropQueue {
-        tube,
-        version: None,
-        purge: purge.map(|arrivals| Purge { arrivals }),
-    });
-    let plain = prop_oneof![
-        (queue(), 0..2_u32).prop_map(|(tube, delay)| super::super::story::put(
+    let drop_queue =
+        (queue(), option::of(option::of(0..4_u64))).prop_map(|(tube, purge)| DropQueue {
+            tube,
+            version: None,
+            purge: purge.map(|arrivals| Purge { arrivals }),
+        });
+    let beanstalk_command = prop_oneof![
+        (queue(), 0..2_u32).prop_map(|(tube, delay)| super::super::fixture::put(
             tube.as_str(),
             1,
             delay,
@@ -268,7 +285,7 @@ fn command() -> impl Strategy<Value = Command> {
             tube,
             delay: Seconds(delay)
         }),
-        Just(Command::EndWait),
+        Just(Command::CancelReserve),
         (1..12_u64, 0..3_usize).prop_map(|(job, kind)| {
             let job = JobId(job);
             let commands = [
@@ -278,25 +295,25 @@ fn command() -> impl Strategy<Value = Command> {
             ];
             Command::Claim(Box::new(commands[kind].clone()))
         }),
-        Just(Command::Identify(WorkerInfo::at(
+        Just(Command::Identify(WorkerInfo::from_address(
             Protocol::Beanstalk,
             "::1".to_owned()
         ))),
         (any::<bool>(), 0..3_u64).prop_map(|(lost, seconds)| Command::CloseSession {
-            unseen: Unseen::default(),
+            undelivered: UndeliveredJobs::default(),
             lost,
             keep_ms: seconds * 1_000,
         }),
     ];
     prop_oneof![
         2 => set.prop_map(|set| Command::SetQueue(Box::new(set))),
-        1 => drop.prop_map(|drop| Command::DropQueue(Box::new(drop))),
+        1 => drop_queue.prop_map(|drop_queue| Command::DropQueue(Box::new(drop_queue))),
         5 => send().prop_map(|send| Command::Send(Box::new(send))),
         4 => pull.prop_map(|pull| Command::Pull(Box::new(pull))),
         4 => settle.prop_map(|settle| Command::Settle(Box::new(settle))),
-        2 => act.prop_map(|act| Command::Act(Box::new(act))),
+        2 => bulk.prop_map(|bulk| Command::Bulk(Box::new(bulk))),
         1 => document.prop_map(|document| Command::ReplaceDocument(Box::new(document))),
-        12 => plain,
+        12 => beanstalk_command,
     ]
 }
 
@@ -307,44 +324,44 @@ proptest! {
         upgrade_at in prop_oneof![Just(0), 0..120_usize],
         steps_at_level_3 in prop_oneof![Just(0), 0..120_usize],
     ) {
-        let (mut story, ann) = cluster_at(2);
-        let mut people = vec![ann, story.person(), story.person()];
-        people.push(story.person_at(super::super::story::origin(2, 1)));
-        story.queue(ann, "a", twice());
+        let (mut fixture, client) = setup_at_level(2);
+        let mut sessions = vec![client, fixture.new_session(), fixture.new_session()];
+        sessions.push(fixture.new_session_on(super::super::fixture::incarnation(2, 1)));
+        fixture.configure_queue(client, "a", two_retries());
         let mut now = 0;
-        for (step, (ms, who, whim, command)) in steps.into_iter().enumerate() {
+        for (step, (ms, session, event, command)) in steps.into_iter().enumerate() {
             for (level, at) in [(3, upgrade_at), (4, upgrade_at + steps_at_level_3)] {
                 if step == at {
                     // A restore raises the level in the image instead.
-                    let restored = Machine::load(story.machine.rows().map(|mut row| {
+                    let restored = Machine::load(fixture.machine.rows().map(|mut row| {
                         if let Row::Meta(meta) = &mut row {
                             meta.raise_level(level);
                         }
                         row
                     }));
                     prop_assert_eq!(restored.unwrap().check(), Ok(()));
-                    story.set(Setting::FeatureLevel(level));
+                    fixture.set(Setting::FeatureLevel(level));
                 }
             }
             now += ms;
-            story.at_ms(now);
-            let far = super::super::story::origin(2, 1);
-            match whim {
-                0 => story.leader(LeaderCommand::SuspendOrigin(far)),
-                1 | 2 => story.leader(LeaderCommand::ResumeOrigin(far)),
+            fixture.at_ms(now);
+            let remote = super::super::fixture::incarnation(2, 1);
+            match event {
+                0 => fixture.apply_leader_command(LeaderCommand::SuspendIncarnation(remote)),
+                1 | 2 => fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(remote)),
                 3 => {
-                    let took = LeaderCommand::TakeBack { origin: far, after: Timestamp(now.saturating_sub(500)) };
-                    story.apply(Content::Leader(vec![took]));
+                    let revoke = LeaderCommand::RevokeReservations { incarnation: remote, after: Timestamp(now.saturating_sub(500)) };
+                    fixture.apply(EntryContent::Leader(vec![revoke]));
                 }
-                4 => story.leader(LeaderCommand::RecordFault),
-                5..9 => story.leader(LeaderCommand::ConfirmHealth(Timestamp(now))),
-                9 => story.set(Setting::JobsMax(10 + ms / 10)),
-                10 => story.set(Setting::ArchiveBytesMax(ms.saturating_sub(200))),
-                11 => story.leader(LeaderCommand::RecordQueueFault(name("a"))),
+                4 => fixture.apply_leader_command(LeaderCommand::RecordFault),
+                5..9 => fixture.apply_leader_command(LeaderCommand::ConfirmHealth(Timestamp(now))),
+                9 => fixture.set(Setting::JobsMax(10 + ms / 10)),
+                10 => fixture.set(Setting::HistoryBytesMax(ms.saturating_sub(200))),
+                11 => fixture.apply_leader_command(LeaderCommand::RecordQueueFault(name("a"))),
                 _ => {}
             }
             // `says` asserts the machine's own check after every entry.
-            story.says(people[who], command);
+            fixture.submit(sessions[session], command);
         }
     }
 }
@@ -354,36 +371,36 @@ proptest! {
     fn every_delivery_is_recorded_once_however_it_ends(
         steps in vec((0..1_500_u64, 0..3_usize, 0..10_u32, command()), 1..120),
     ) {
-        let (mut story, ann) = cluster();
-        let people = [ann, story.person(), story.person()];
+        let (mut fixture, client) = setup();
+        let sessions = [client, fixture.new_session(), fixture.new_session()];
         let history = Some(Seconds(86_400));
         for queue in ["a", "b", "c"] {
-            story.queue(ann, queue, Policy { history, ..twice() });
+            fixture.configure_queue(client, queue, Policy { history, ..two_retries() });
         }
         let (mut now, mut recorded) = (0, std::collections::BTreeSet::new());
-        for (ms, who, whim, mut command) in steps {
+        for (ms, session, event, mut command) in steps {
             match &mut command {
                 Command::DropQueue(_) => continue,
                 Command::SetQueue(set) => set.policy.history = history,
                 _ => {}
             }
             now += ms;
-            story.at_ms(now);
-            match whim {
-                0 => story.leader(LeaderCommand::RecordFault),
+            fixture.at_ms(now);
+            match event {
+                0 => fixture.apply_leader_command(LeaderCommand::RecordFault),
                 1 => {
                     let after = Timestamp(now.saturating_sub(2_000));
-                    story.apply(Content::Leader(vec![LeaderCommand::TakeBack { origin: ann.origin, after }]));
+                    fixture.apply(EntryContent::Leader(vec![LeaderCommand::RevokeReservations { incarnation: client.incarnation, after }]));
                 }
-                2..4 => story.leader(LeaderCommand::ConfirmHealth(Timestamp(now))),
-                _ => drop(story.says(people[who], command)),
+                2..4 => fixture.apply_leader_command(LeaderCommand::ConfirmHealth(Timestamp(now))),
+                _ => drop(fixture.submit(sessions[session], command)),
             }
-            for record in story.records() {
+            for record in fixture.records() {
                 let attempt = record.attempt.map(|attempt| (record.job, attempt.number));
                 prop_assert!(attempt.is_none_or(|attempt| recorded.insert(attempt)));
             }
-            let delivered: u64 = ["a", "b", "c"].map(|queue| story.totals(queue).delivered).iter().sum();
-            prop_assert_eq!(recorded.len() as u64 + story.machine.server().reserved, delivered);
+            let delivered: u64 = ["a", "b", "c"].map(|queue| fixture.totals(queue).delivered).iter().sum();
+            prop_assert_eq!(recorded.len() as u64 + fixture.machine.server().reserved, delivered);
         }
     }
 }

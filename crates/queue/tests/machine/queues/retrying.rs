@@ -4,184 +4,205 @@ use super::*;
 
 /// Takes the job of a tube and releases it at once, as a worker does whose handler failed. How long the
 /// job stays away.
-fn fails_once(story: &mut Story, at: &mut u64, who: SessionId, tube: &str) -> Option<u64> {
-    let job = story.at_ms(*at).takes(who, &[tube])?;
-    assert_eq!(story.release(who, job, 0, 0), Answer::Released);
-    let view = story.machine.message(job)?;
+fn fail_once(fixture: &mut Fixture, at: &mut u64, session: SessionId, tube: &str) -> Option<u64> {
+    let job = fixture.at_ms(*at).try_reserve(session, &[tube])?;
+    assert_eq!(fixture.release(session, job, 0, 0), CommandReply::Released);
+    let view = fixture.machine.message(job)?;
     let until = view.until?.0;
-    let rest = until - *at;
+    let backoff = until - *at;
     *at = until;
-    Some(rest)
+    Some(backoff)
 }
 
 #[test]
-fn a_job_that_always_fails_is_tried_three_times_with_growing_pauses_and_then_lies_among_the_dead() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "dead", Policy::default());
-    story.queue(
-        ann,
+fn a_failing_job_is_retried_with_backoff_and_then_dead_lettered() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "dead", Policy::default());
+    fixture.configure_queue(
+        client,
         "mail",
         Policy {
             dead_letter_queue: Some(name("dead")),
-            ..twice()
+            ..two_retries()
         },
     );
-    let job = story.put(ann, "mail");
+    let job = fixture.put(client, "mail");
 
     let mut at = 0;
-    let first = fails_once(&mut story, &mut at, ann, "mail").expect("it comes back");
-    let second = fails_once(&mut story, &mut at, ann, "mail").expect("it comes back");
+    let first = fail_once(&mut fixture, &mut at, client, "mail").expect("a retry is scheduled");
+    let second = fail_once(&mut fixture, &mut at, client, "mail").expect("a retry is scheduled");
     assert!((8_000..=12_000).contains(&first), "{first}");
     assert!((16_000..=24_000).contains(&second), "{second}");
-    story.at_ms(at).tick();
-    assert_eq!(fails_once(&mut story, &mut at, ann, "mail"), None, "dead");
+    fixture.at_ms(at).tick();
+    assert_eq!(
+        fail_once(&mut fixture, &mut at, client, "mail"),
+        None,
+        "the retries are exhausted"
+    );
 
-    let dead = story.message(job);
+    let dead = fixture.message(job);
     assert_eq!((dead.queue.as_str(), dead.phase), ("dead", Phase::Ready));
-    let death = dead.death.expect("it died");
-    assert_eq!((death.queue.as_str(), death.failures), ("mail", 3));
-    let totals = story.totals("mail");
+    let info = dead.dead_letter.expect("the message is a dead letter");
+    assert_eq!((info.queue.as_str(), info.failures), ("mail", 3));
+    let totals = fixture.totals("mail");
     assert_eq!((totals.delivered, totals.failed, totals.died), (3, 3, 1));
 
     assert_eq!(
-        story.acts(ann, "dead", &[job], Action::Redrive),
-        Told::Acted(1)
+        fixture.apply_bulk(client, "dead", &[job], BulkOperation::Redrive),
+        ManagedReply::BulkApplied(1)
     );
-    let back = story.message(job);
-    assert_eq!((back.queue.as_str(), back.failures), ("mail", 0));
-    assert_eq!(story.takes(ann, &["mail"]), Some(job));
+    let redriven = fixture.message(job);
+    assert_eq!((redriven.queue.as_str(), redriven.failures), ("mail", 0));
+    assert_eq!(fixture.try_reserve(client, &["mail"]), Some(job));
 }
 
 #[test]
-fn a_delay_that_the_worker_asks_for_is_kept_if_it_is_longer() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let job = story.put(ann, "mail");
-    assert_eq!(story.takes(ann, &["mail"]), Some(job));
-    story.release(ann, job, 0, 100);
-    assert_eq!(story.message(job).until, Some(Timestamp(100_000)));
+fn a_release_delay_longer_than_the_backoff_is_used() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let job = fixture.put(client, "mail");
+    assert_eq!(fixture.try_reserve(client, &["mail"]), Some(job));
+    fixture.release(client, job, 0, 100);
+    assert_eq!(fixture.message(job).until, Some(Timestamp(100_000)));
 }
 
 #[test]
-fn a_worker_that_crashes_or_runs_out_of_time_has_failed_and_one_that_quits_has_not() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let job = story.put_as(ann, "mail", 0, 0, 5);
+fn a_disconnect_or_timeout_is_a_failure_but_a_quit_is_not() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let job = fixture.put_with(client, "mail", 0, 0, 5);
 
-    let bob = story.person();
-    assert_eq!(story.takes(bob, &["mail"]), Some(job));
-    story.leaves(bob);
-    assert_eq!(story.message(job).failures, 0);
+    let worker = fixture.new_session();
+    assert_eq!(fixture.try_reserve(worker, &["mail"]), Some(job));
+    fixture.close(worker);
+    assert_eq!(fixture.message(job).failures, 0);
 
-    let cid = story.person();
-    assert_eq!(story.takes(cid, &["mail"]), Some(job));
-    story.is_lost(cid);
-    assert_eq!(story.message(job).failures, 1);
+    let second_worker = fixture.new_session();
+    assert_eq!(fixture.try_reserve(second_worker, &["mail"]), Some(job));
+    fixture.disconnect(second_worker);
+    assert_eq!(fixture.message(job).failures, 1);
 
-    let dan = story.person();
-    assert_eq!(story.at(12).takes(dan, &["mail"]), Some(job));
-    story.at(18).tick();
-    assert_eq!(story.message(job).failures, 2);
-    assert_eq!(story.job(job).timeouts, 1);
+    let third_worker = fixture.new_session();
+    assert_eq!(
+        fixture.at(12).try_reserve(third_worker, &["mail"]),
+        Some(job)
+    );
+    fixture.at(18).tick();
+    assert_eq!(fixture.message(job).failures, 2);
+    assert_eq!(fixture.job(job).timeouts, 1);
 }
 
 #[test]
 fn the_loss_of_a_node_costs_no_retry() {
-    use super::super::story::origin;
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let job = story.put(ann, "mail");
-    let far = story.person_at(origin(2, 1));
-    assert_eq!(story.takes(far, &["mail"]), Some(job));
-    story.leader(trellis_queue::LeaderCommand::ExpireOrigin(origin(2, 1)));
-    let view = story.message(job);
+    use super::super::fixture::incarnation;
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let job = fixture.put(client, "mail");
+    let remote_worker = fixture.new_session_on(incarnation(2, 1));
+    assert_eq!(fixture.try_reserve(remote_worker, &["mail"]), Some(job));
+    fixture.apply_leader_command(trellis_queue::LeaderCommand::ExpireIncarnation(
+        incarnation(2, 1),
+    ));
+    let view = fixture.message(job);
     assert_eq!((view.phase, view.failures), (Phase::Ready, 0));
 }
 
 /// Who gives an old tube a policy must not begin to lose jobs.
 #[test]
-fn without_a_dead_letter_queue_an_old_tube_buries_and_a_new_one_drops() {
-    let once = Policy {
+fn without_a_dead_letter_queue_a_converted_tube_buries_and_a_new_queue_drops() {
+    let no_retries = Policy {
         max_retries: Some(0),
         ..Policy::default()
     };
-    let (mut story, ann) = cluster();
-    let old = story.put(ann, "old");
-    story.queue(ann, "old", once.clone());
-    story.queue(ann, "new", once);
-    let new = story.put(ann, "new");
+    let (mut fixture, client) = setup();
+    let old = fixture.put(client, "old");
+    fixture.configure_queue(client, "old", no_retries.clone());
+    fixture.configure_queue(client, "new", no_retries);
+    let new = fixture.put(client, "new");
     for tube in ["old", "new"] {
-        let job = story.takes(ann, &[tube]).expect("a job");
-        story.release(ann, job, 0, 0);
+        let job = fixture.try_reserve(client, &[tube]).expect("a job");
+        fixture.release(client, job, 0, 0);
     }
-    assert_eq!((story.state(old), story.state(new)), ("buried", "gone"));
-    assert_eq!(story.totals("new").dropped, 1);
+    assert_eq!((fixture.state(old), fixture.state(new)), ("buried", "gone"));
+    assert_eq!(fixture.totals("new").dropped, 1);
 
-    assert_eq!(story.kick(ann, "old", 1), Answer::Kicked(1));
-    let kicked = story.message(old);
-    assert_eq!((kicked.failures, kicked.death), (0, None));
+    assert_eq!(fixture.kick(client, "old", 1), CommandReply::Kicked(1));
+    let kicked = fixture.message(old);
+    assert_eq!((kicked.failures, kicked.dead_letter), (0, None));
 }
 
 #[test]
-fn a_plain_tube_beside_queues_works_as_ever() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let job = story.put(ann, "plain");
+fn a_plain_tube_is_unaffected_by_queues() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let job = fixture.put(client, "plain");
     for _ in 0..10 {
-        assert_eq!(story.takes(ann, &["plain"]), Some(job));
-        assert_eq!(story.release(ann, job, 0, 0), Answer::Released);
+        assert_eq!(fixture.try_reserve(client, &["plain"]), Some(job));
+        assert_eq!(fixture.release(client, job, 0, 0), CommandReply::Released);
     }
-    let bob = story.person();
-    assert_eq!(story.takes(bob, &["plain"]), Some(job));
-    story.is_lost(bob);
-    assert_eq!(story.state(job), "ready");
+    let worker = fixture.new_session();
+    assert_eq!(fixture.try_reserve(worker, &["plain"]), Some(job));
+    fixture.disconnect(worker);
+    assert_eq!(fixture.state(job), "ready");
 }
 
 #[test]
-fn no_sequence_of_policies_makes_a_loop_and_a_named_queue_stays() {
-    let to = |target: &str| Policy {
+fn dead_letter_queues_cannot_form_a_loop_or_be_dropped_while_in_use() {
+    let dead_letters_to = |target: &str| Policy {
         dead_letter_queue: Some(name(target)),
         ..Policy::default()
     };
-    let refused = |refusal| Told::Refused(refusal);
-    let (mut story, ann) = cluster();
+    let refused = |error| ManagedReply::Refused(error);
+    let (mut fixture, client) = setup();
     assert_eq!(
-        story.sets(ann, "a", to("b")),
-        refused(Refusal::NoDeadLetterQueue)
+        fixture.set_queue(client, "a", dead_letters_to("b")),
+        refused(QueueError::NoDeadLetterQueue)
     );
-    assert!(!story.exists("a"), "nothing was done");
-    story.queue(ann, "c", Policy::default());
-    story.queue(ann, "b", to("c"));
-    story.queue(ann, "a", to("b"));
+    assert!(
+        !fixture.tube_exists("a"),
+        "the refused command created no queue"
+    );
+    fixture.configure_queue(client, "c", Policy::default());
+    fixture.configure_queue(client, "b", dead_letters_to("c"));
+    fixture.configure_queue(client, "a", dead_letters_to("b"));
     assert_eq!(
-        story.sets(ann, "c", to("a")),
-        refused(Refusal::DeadLetterLoop)
+        fixture.set_queue(client, "c", dead_letters_to("a")),
+        refused(QueueError::DeadLetterLoop)
     );
     assert_eq!(
-        story.sets(ann, "c", to("c")),
-        refused(Refusal::DeadLetterLoop)
+        fixture.set_queue(client, "c", dead_letters_to("c")),
+        refused(QueueError::DeadLetterLoop)
     );
 
-    assert_eq!(story.drops(ann, "b"), refused(Refusal::InUse));
-    story.queue(ann, "a", Policy::default());
-    assert_eq!(story.drops(ann, "b"), Told::Dropped);
-    assert!(!story.exists("b"));
+    assert_eq!(fixture.drop_queue(client, "b"), refused(QueueError::InUse));
+    fixture.configure_queue(client, "a", Policy::default());
+    assert_eq!(fixture.drop_queue(client, "b"), ManagedReply::QueueDropped);
+    assert!(!fixture.tube_exists("b"));
 }
 
 #[test]
 fn only_an_empty_queue_becomes_a_plain_tube_again() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let job = story.put(ann, "mail");
-    assert_eq!(story.drops(ann, "mail"), Told::Refused(Refusal::NotEmpty));
-    story.delete(ann, job);
-    assert_eq!(story.drops(ann, "mail"), Told::Dropped);
-    assert_eq!(story.drops(ann, "mail"), Told::Refused(Refusal::NoQueue));
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let job = fixture.put(client, "mail");
+    assert_eq!(
+        fixture.drop_queue(client, "mail"),
+        ManagedReply::Refused(QueueError::NotEmpty)
+    );
+    fixture.delete(client, job);
+    assert_eq!(
+        fixture.drop_queue(client, "mail"),
+        ManagedReply::QueueDropped
+    );
+    assert_eq!(
+        fixture.drop_queue(client, "mail"),
+        ManagedReply::Refused(QueueError::NoQueue)
+    );
 }
 
 #[test]
-fn who_names_another_version_is_told_the_present_one() {
-    let (mut story, ann) = cluster();
+fn a_version_conflict_returns_the_current_version() {
+    let (mut fixture, client) = setup();
     let set = |version, retries| {
         Command::SetQueue(Box::new(SetQueue {
             tube: name("mail"),
@@ -191,22 +212,22 @@ fn who_names_another_version_is_told_the_present_one() {
                 ..Policy::default()
             },
             salt: 1,
-            notes: Bytes::new(),
+            annotations: Bytes::new(),
         }))
     };
-    let Told::Set { version } = story.told(ann, set(0, 1)) else {
-        panic!("it is new")
+    let ManagedReply::QueueSet { version } = fixture.managed_reply(client, set(0, 1)) else {
+        panic!("the queue was not created")
     };
     assert_eq!(
-        story.told(ann, set(0, 2)),
-        Told::Refused(Refusal::Conflict(version))
+        fixture.managed_reply(client, set(0, 2)),
+        ManagedReply::Refused(QueueError::Conflict(version))
     );
     assert_eq!(
-        story.told(ann, set(version, 1)),
-        Told::Set { version },
-        "nothing had to change"
+        fixture.managed_reply(client, set(version, 1)),
+        ManagedReply::QueueSet { version },
+        "an identical policy keeps the version"
     );
     assert!(
-        matches!(story.told(ann, set(version, 2)), Told::Set { version: new } if new > version)
+        matches!(fixture.managed_reply(client, set(version, 2)), ManagedReply::QueueSet { version: new } if new > version)
     );
 }

@@ -1,10 +1,10 @@
 //! Sending once, however often one asks.
 
-use trellis_queue::managed::{Dedup, DedupMode, Request};
+use trellis_queue::managed::{Dedup, DedupMode, IdempotencyKey};
 
 use super::*;
 
-fn known_as(hash: u64, mode: DedupMode) -> Message {
+fn with_dedup(hash: u64, mode: DedupMode) -> Message {
     Message {
         dedup: Some(Dedup {
             hash: [hash, hash],
@@ -15,12 +15,12 @@ fn known_as(hash: u64, mode: DedupMode) -> Message {
     }
 }
 
-fn request(hash: u64, fingerprint: u64, messages: Vec<Message>) -> Command {
-    Command::Send(Box::new(Send {
+fn idempotent_send(hash: u64, fingerprint: u64, messages: Vec<Message>) -> Command {
+    Command::Send(Box::new(SendCommand {
         tube: name("mail"),
-        request: Some(Request {
+        idempotency_key: Some(IdempotencyKey {
             hash: [hash, 0],
-            scoped: None,
+            scoped_hash: None,
             fingerprint,
         }),
         messages,
@@ -28,168 +28,206 @@ fn request(hash: u64, fingerprint: u64, messages: Vec<Message>) -> Command {
 }
 
 #[test]
-fn a_second_message_of_the_same_is_a_duplicate_for_as_long_as_its_sender_said() {
-    for (mode, started, done, later) in [
+fn the_dedup_mode_determines_how_long_a_duplicate_is_ignored() {
+    for (mode, after_delivery, after_ack, after_window) in [
         (DedupMode::Window, true, true, false),
         (DedupMode::UntilStarted, false, false, false),
         (DedupMode::UntilDone, true, false, false),
     ] {
-        let (mut story, ann) = cluster();
-        story.queue(ann, "mail", twice());
-        let first = story.sends(ann, "mail", known_as(1, mode));
-        let is_known = |story: &mut Story| {
-            let sent = story.sends_all(ann, "mail", vec![known_as(1, mode)]);
-            sent == [Sent::Duplicate(first)]
+        let (mut fixture, client) = setup();
+        fixture.configure_queue(client, "mail", two_retries());
+        let first = fixture.send_message(client, "mail", with_dedup(1, mode));
+        let is_duplicate = |fixture: &mut Fixture| {
+            let sent = fixture.send_messages(client, "mail", vec![with_dedup(1, mode)]);
+            sent == [SendOutcome::Duplicate(first)]
         };
-        assert!(is_known(&mut story), "{mode:?}: just sent");
-        let lease = story.leases(ann, "mail").expect("it is there");
-        assert_eq!(is_known(&mut story), started, "{mode:?}: delivered");
-        story.settles(ann, "mail", lease, End::Done);
-        if started {
-            assert_eq!(is_known(&mut story), done, "{mode:?}: done");
+        assert!(is_duplicate(&mut fixture), "{mode:?}: just sent");
+        let lease = fixture
+            .lease_one(client, "mail")
+            .expect("a message is ready");
+        assert_eq!(
+            is_duplicate(&mut fixture),
+            after_delivery,
+            "{mode:?}: delivered"
+        );
+        fixture.settle(client, "mail", lease, Disposition::Ack);
+        if after_delivery {
+            assert_eq!(is_duplicate(&mut fixture), after_ack, "{mode:?}: done");
         }
-        story.at(601);
-        assert_eq!(is_known(&mut story), later, "{mode:?}: after ten minutes");
+        fixture.at(601);
+        assert_eq!(
+            is_duplicate(&mut fixture),
+            after_window,
+            "{mode:?}: after ten minutes"
+        );
     }
 }
 
 #[test]
 fn a_message_that_died_or_was_deleted_may_be_sent_again() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let first = story.sends(ann, "mail", known_as(1, DedupMode::Window));
-    story.acts(ann, "mail", &[first], Action::Delete { held: false });
-    let second = story.sends(ann, "mail", known_as(1, DedupMode::Window));
-    let lease = story.leases(ann, "mail").expect("it is there");
-    let end = End::Dead {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let first = fixture.send_message(client, "mail", with_dedup(1, DedupMode::Window));
+    fixture.apply_bulk(
+        client,
+        "mail",
+        &[first],
+        BulkOperation::Delete {
+            include_in_flight: false,
+        },
+    );
+    let second = fixture.send_message(client, "mail", with_dedup(1, DedupMode::Window));
+    let lease = fixture
+        .lease_one(client, "mail")
+        .expect("a message is ready");
+    let reject = Disposition::Reject {
         error: "no such address".to_owned(),
     };
-    assert_eq!(story.settles(ann, "mail", lease, end), Settled::Done);
-    let third = story.sends(ann, "mail", known_as(1, DedupMode::Window));
+    assert_eq!(
+        fixture.settle(client, "mail", lease, reject),
+        SettleOutcome::Applied
+    );
+    let third = fixture.send_message(client, "mail", with_dedup(1, DedupMode::Window));
     assert!(first < second && second < third);
 }
 
 #[test]
-fn a_repeated_request_gets_the_same_ids_and_tries_again_what_was_refused() {
-    let (mut story, ann) = cluster();
+fn a_retried_send_returns_the_same_ids_and_retries_refused_messages() {
+    let (mut fixture, client) = setup();
     let small = Policy {
         messages_max: Some(1),
-        ..twice()
+        ..two_retries()
     };
-    story.queue(ann, "mail", small);
+    fixture.configure_queue(client, "mail", small);
     let both = || vec![message("one"), message("two")];
-    let first = story.told(ann, request(1, 5, both()));
-    let Told::Sent(sent) = &first else {
+    let first = fixture.managed_reply(client, idempotent_send(1, 5, both()));
+    let ManagedReply::Sent(sent) = &first else {
         panic!("{first:?}")
     };
-    let [Sent::New(one), Sent::Refused(Refusal::QueueFull)] = sent[..] else {
+    let [
+        SendOutcome::New(one),
+        SendOutcome::Refused(QueueError::QueueFull),
+    ] = sent[..]
+    else {
         panic!("{sent:?}")
     };
-    assert_eq!(story.told(ann, request(1, 5, both())), first);
-    story.queue(ann, "mail", twice());
-    let again = story.told(ann, request(1, 5, both()));
-    let Told::Sent(sent) = &again else {
+    assert_eq!(
+        fixture.managed_reply(client, idempotent_send(1, 5, both())),
+        first
+    );
+    fixture.configure_queue(client, "mail", two_retries());
+    let again = fixture.managed_reply(client, idempotent_send(1, 5, both()));
+    let ManagedReply::Sent(sent) = &again else {
         panic!("{again:?}")
     };
-    assert!(matches!(sent[..], [Sent::New(its), Sent::New(two)] if its == one && two > one));
+    assert!(
+        matches!(sent[..], [SendOutcome::New(replayed), SendOutcome::New(two)] if replayed == one && two > one)
+    );
 
     assert_eq!(
-        story.told(ann, request(1, 6, vec![message("three")])),
-        Told::Refused(Refusal::KeyReused)
+        fixture.managed_reply(client, idempotent_send(1, 6, vec![message("three")])),
+        ManagedReply::Refused(QueueError::KeyReused)
     );
-    story.at(601);
-    let late = story.told(ann, request(1, 5, both()));
-    assert_ne!(late, again, "ten minutes later it is another request");
+    fixture.at(601);
+    let late = fixture.managed_reply(client, idempotent_send(1, 5, both()));
+    assert_ne!(late, again, "the idempotency key expires after ten minutes");
 }
 
 #[test]
-fn a_queue_that_was_made_again_remembers_nothing() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    story.uses(ann, "mail");
-    let first = story.sends(ann, "mail", known_as(1, DedupMode::Window));
-    let lease = story.leases(ann, "mail").expect("it is there");
-    story.settles(ann, "mail", lease, End::Done);
-    assert_eq!(story.drops(ann, "mail"), Told::Dropped);
+fn a_recreated_queue_has_no_dedup_records() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    fixture.add_reference(client, "mail");
+    let first = fixture.send_message(client, "mail", with_dedup(1, DedupMode::Window));
+    let lease = fixture
+        .lease_one(client, "mail")
+        .expect("a message is ready");
+    fixture.settle(client, "mail", lease, Disposition::Ack);
+    assert_eq!(
+        fixture.drop_queue(client, "mail"),
+        ManagedReply::QueueDropped
+    );
     let set = SetQueue {
         tube: name("mail"),
         version: None,
-        policy: twice(),
+        policy: two_retries(),
         salt: 8,
-        notes: Bytes::new(),
+        annotations: Bytes::new(),
     };
-    story.told(ann, Command::SetQueue(Box::new(set)));
-    assert!(story.sends(ann, "mail", known_as(1, DedupMode::Window)) > first);
+    fixture.managed_reply(client, Command::SetQueue(Box::new(set)));
+    assert!(fixture.send_message(client, "mail", with_dedup(1, DedupMode::Window)) > first);
 }
 
 #[test]
-fn a_place_is_taken_before_or_behind_all_others() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "line", twice());
+fn messages_can_be_sent_to_the_front_or_the_back() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "line", two_retries());
     let front = |body: &str| Message {
-        order: Order::Front,
+        position: QueuePosition::Front,
         priority: Priority(1),
         ..message(body)
     };
     let back = |body: &str| Message {
-        order: Order::Back,
+        position: QueuePosition::Back,
         ..message(body)
     };
-    let c = story.sends(ann, "line", back("c"));
-    let d = story.sends(ann, "line", back("d"));
-    let b = story.sends(ann, "line", front("b"));
-    let a = story.sends(ann, "line", front("a"));
-    let order: Vec<_> = std::iter::from_fn(|| story.leases(ann, "line"))
+    let c = fixture.send_message(client, "line", back("c"));
+    let d = fixture.send_message(client, "line", back("d"));
+    let b = fixture.send_message(client, "line", front("b"));
+    let a = fixture.send_message(client, "line", front("a"));
+    let order: Vec<_> = std::iter::from_fn(|| fixture.lease_one(client, "line"))
         .map(|pulled| pulled.job)
         .collect();
     assert_eq!(order, [a, b, c, d]);
 }
 
 #[test]
-fn a_document_is_replaced_only_by_who_knows_its_version() {
+fn replacing_a_document_requires_its_current_version() {
     use trellis_queue::managed::{DocumentKind, ReplaceDocument};
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
     let write = |version, value: Option<&'static str>, send: bool| {
         Command::ReplaceDocument(Box::new(ReplaceDocument {
             kind: DocumentKind::Schedule,
             name: "nightly".to_owned(),
             version,
             value: value.map(|value| Bytes::from_static(value.as_bytes())),
-            send: send.then(|| Send {
+            send: send.then(|| SendCommand {
                 tube: name("mail"),
-                request: None,
+                idempotency_key: None,
                 messages: vec![message("run")],
             }),
         }))
     };
-    let Told::Replaced { version, .. } = story.told(ann, write(0, Some("a"), false)) else {
-        panic!("it is new")
+    let ManagedReply::DocumentReplaced { version, .. } =
+        fixture.managed_reply(client, write(0, Some("a"), false))
+    else {
+        panic!("the document was not created")
     };
     // Two leaders fire the same run.
-    let first = story.told(ann, write(version, Some("b"), true));
+    let first = fixture.managed_reply(client, write(version, Some("b"), true));
     assert!(matches!(
         first,
-        Told::Replaced {
-            sent: Some(Sent::New(_)),
+        ManagedReply::DocumentReplaced {
+            sent: Some(SendOutcome::New(_)),
             ..
         }
     ));
-    let second = story.told(ann, write(version, Some("b"), true));
-    let Told::Refused(Refusal::Conflict(newest)) = second else {
+    let second = fixture.managed_reply(client, write(version, Some("b"), true));
+    let ManagedReply::Refused(QueueError::Conflict(newest)) = second else {
         panic!("{second:?}")
     };
-    assert_eq!(story.totals("mail").sent, 1);
-    let gone = story.told(ann, write(newest, None, false));
+    assert_eq!(fixture.totals("mail").sent, 1);
+    let removed = fixture.managed_reply(client, write(newest, None, false));
     assert_eq!(
-        gone,
-        Told::Replaced {
+        removed,
+        ManagedReply::DocumentReplaced {
             version: 0,
             sent: None
         }
     );
     assert!(
-        story
+        fixture
             .machine
             .documents(DocumentKind::Schedule)
             .next()
@@ -198,13 +236,20 @@ fn a_document_is_replaced_only_by_who_knows_its_version() {
 }
 
 #[test]
-fn a_message_that_outlived_its_window_does_not_end_that_of_the_next() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "mail", twice());
-    let old = story.sends(ann, "mail", known_as(1, DedupMode::Window));
-    story.at(601);
-    let new = story.sends(ann, "mail", known_as(1, DedupMode::Window));
-    story.acts(ann, "mail", &[old], Action::Delete { held: false });
-    let again = story.sends_all(ann, "mail", vec![known_as(1, DedupMode::Window)]);
-    assert_eq!(again, [Sent::Duplicate(new)]);
+fn deleting_a_message_after_its_dedup_window_keeps_the_record_of_a_newer_one() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "mail", two_retries());
+    let old = fixture.send_message(client, "mail", with_dedup(1, DedupMode::Window));
+    fixture.at(601);
+    let new = fixture.send_message(client, "mail", with_dedup(1, DedupMode::Window));
+    fixture.apply_bulk(
+        client,
+        "mail",
+        &[old],
+        BulkOperation::Delete {
+            include_in_flight: false,
+        },
+    );
+    let again = fixture.send_messages(client, "mail", vec![with_dedup(1, DedupMode::Window)]);
+    assert_eq!(again, [SendOutcome::Duplicate(new)]);
 }

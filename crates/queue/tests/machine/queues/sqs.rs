@@ -2,19 +2,19 @@
 
 use trellis_queue::{
     LEVEL_3, Machine,
-    managed::{Dedup, DedupMode, DocumentKind, PerKey, ReplaceDocument},
+    managed::{Dedup, DedupMode, DocumentKind, PerKeyPolicy, ReplaceDocument},
 };
 
 use super::*;
 
 fn fifo() -> Policy {
     Policy {
-        per_key: PerKey {
+        per_key: PerKeyPolicy {
             ordered: true,
-            ..PerKey::default()
+            ..PerKeyPolicy::default()
         },
         retry_delay: Seconds(0),
-        ..twice()
+        ..two_retries()
     }
 }
 
@@ -25,15 +25,15 @@ fn with_trailer() -> Message {
     }
 }
 
-fn in_turn(delay_ms: u64) -> Message {
+fn keeping_key_order(delay_ms: u64) -> Message {
     Message {
         delay_ms,
-        in_turn: true,
-        ..of_key("k")
+        keeps_key_order: true,
+        ..keyed_message("k")
     }
 }
 
-fn unique() -> Message {
+fn with_full_window() -> Message {
     let dedup = Dedup {
         hash: [1, 2],
         mode: DedupMode::FullWindow,
@@ -45,137 +45,159 @@ fn unique() -> Message {
     }
 }
 
-fn run(max: u32) -> Pull {
-    Pull {
-        runs: true,
+fn consecutive_pull(max: u32) -> PullCommand {
+    PullCommand {
+        consecutive: true,
         ..pull("q", max)
     }
 }
 
-fn jobs(pulled: &[Pulled]) -> Vec<JobId> {
-    pulled.iter().map(|it| it.job).collect()
+fn jobs(pulled: &[PulledMessage]) -> Vec<JobId> {
+    pulled.iter().map(|message| message.job).collect()
 }
 
 #[test]
 fn a_trailer_survives_a_restart_and_a_move_to_a_plain_tube() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "q", twice());
-    story.uses(ann, "plain");
-    let empty = story.machine.memory_bytes();
-    let job = story.sends(ann, "q", with_trailer());
-    story.acts(ann, "q", &[job], Action::Move(name("plain")));
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", two_retries());
+    fixture.add_reference(client, "plain");
+    let empty = fixture.machine.memory_bytes();
+    let job = fixture.send_message(client, "q", with_trailer());
+    fixture.apply_bulk(client, "q", &[job], BulkOperation::Move(name("plain")));
     assert_eq!(
-        Machine::load(story.machine.rows())
+        Machine::load(fixture.machine.rows())
             .unwrap()
             .trailer_bytes(job),
         2
     );
-    let reserved = Answer::Reserved {
+    let reserved = CommandReply::Reserved {
         job,
         attempt: 1,
         body_bytes: 6,
         trailer_bytes: 2,
     };
-    assert_eq!(story.poll(ann, &["plain"]), reserved);
-    story.delete(ann, job);
-    assert_eq!(story.machine.memory_bytes(), empty);
+    assert_eq!(fixture.poll(client, &["plain"]), reserved);
+    fixture.delete(client, job);
+    assert_eq!(fixture.machine.memory_bytes(), empty);
 }
 
 #[test]
-fn a_run_takes_one_key_first_and_blocks_it_until_all_are_settled() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "q", fifo());
-    let [a1, b1, a2, a3] = ["a", "b", "a", "a"].map(|key| story.sends(ann, "q", of_key(key)));
-    let first = story.pulls(ann, run(2));
+fn a_consecutive_pull_takes_one_key_first_and_blocks_it_until_all_are_settled() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", fifo());
+    let [a1, b1, a2, a3] =
+        ["a", "b", "a", "a"].map(|key| fixture.send_message(client, "q", keyed_message(key)));
+    let first = fixture.pull_messages(client, consecutive_pull(2));
     assert_eq!(jobs(&first), [a1, a2]);
-    story.fails(ann, "q", first[0]);
-    assert_eq!(jobs(&story.pulls(ann, run(9))), [b1]);
-    story.fails(ann, "q", first[1]);
-    assert_eq!(jobs(&story.pulls(ann, run(9))), [a1, a2, a3]);
+    fixture.fail_lease(client, "q", first[0]);
+    assert_eq!(
+        jobs(&fixture.pull_messages(client, consecutive_pull(9))),
+        [b1]
+    );
+    fixture.fail_lease(client, "q", first[1]);
+    assert_eq!(
+        jobs(&fixture.pull_messages(client, consecutive_pull(9))),
+        [a1, a2, a3]
+    );
 }
 
 #[test]
-fn a_run_obeys_the_concurrency_of_its_queue() {
-    let (mut story, ann) = cluster();
-    story.queue(
-        ann,
+fn a_consecutive_pull_obeys_the_concurrency_limit() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(
+        client,
         "q",
         Policy {
             concurrency: Some(2),
             ..fifo()
         },
     );
-    story.sends_all(ann, "q", vec![of_key("k"); 3]);
-    assert_eq!(story.pulls(ann, run(9)).len(), 2);
+    fixture.send_messages(client, "q", vec![keyed_message("k"); 3]);
+    assert_eq!(fixture.pull_messages(client, consecutive_pull(9)).len(), 2);
 }
 
 #[test]
-fn a_message_in_turn_waits_for_the_delayed_messages_of_its_key() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "q", fifo());
-    let sent = [5_000, 0, 1_000].map(|delay| story.sends(ann, "q", in_turn(delay)));
-    let other = story.sends(
-        ann,
+fn a_message_that_keeps_key_order_waits_for_delayed_messages() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", fifo());
+    let sent =
+        [5_000, 0, 1_000].map(|delay| fixture.send_message(client, "q", keeping_key_order(delay)));
+    let other = fixture.send_message(
+        client,
         "q",
         Message {
-            in_turn: true,
-            ..of_key("other")
+            keeps_key_order: true,
+            ..keyed_message("other")
         },
     );
-    assert_eq!(story.at(4).drains(ann, "q"), [other]);
-    assert_eq!(story.at(6).drains(ann, "q"), sent);
+    assert_eq!(fixture.at(4).drain(client, "q"), [other]);
+    assert_eq!(fixture.at(6).drain(client, "q"), sent);
 }
 
 #[test]
-fn a_full_window_outlasts_death_and_moves_but_not_deletion() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "dead", twice());
-    story.queue(
-        ann,
+fn a_full_window_outlasts_dead_lettering_and_moves_but_not_deletion() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "dead", two_retries());
+    fixture.configure_queue(
+        client,
         "q",
         Policy {
             dead_letter_queue: Some(name("dead")),
-            ..twice()
+            ..two_retries()
         },
     );
-    let first = story.sends(ann, "q", unique());
-    story.rejects_next(ann, "q");
-    story.acts(ann, "dead", &[first], Action::Redrive);
-    assert_eq!(story.drains(ann, "q"), [first]);
+    let first = fixture.send_message(client, "q", with_full_window());
+    fixture.reject_next(client, "q");
+    fixture.apply_bulk(client, "dead", &[first], BulkOperation::Redrive);
+    assert_eq!(fixture.drain(client, "q"), [first]);
     assert_eq!(
-        story.at(299).sends_all(ann, "q", vec![unique()]),
-        [Sent::Duplicate(first)]
+        fixture
+            .at(299)
+            .send_messages(client, "q", vec![with_full_window()]),
+        [SendOutcome::Duplicate(first)]
     );
-    let second = story.at(301).sends(ann, "q", unique());
-    story.acts(ann, "q", &[second], Action::Delete { held: true });
-    assert_ne!(story.sends(ann, "q", unique()), second);
+    let second = fixture
+        .at(301)
+        .send_message(client, "q", with_full_window());
+    fixture.apply_bulk(
+        client,
+        "q",
+        &[second],
+        BulkOperation::Delete {
+            include_in_flight: true,
+        },
+    );
+    assert_ne!(
+        fixture.send_message(client, "q", with_full_window()),
+        second
+    );
 }
 
 #[test]
 fn the_first_delivery_is_recorded_from_level_3() {
     for level in [2, LEVEL_3] {
-        let (mut story, ann) = cluster_at(level);
-        story.queue(ann, "q", fifo());
-        let job = story.sends(ann, "q", message("body"));
+        let (mut fixture, client) = setup_at_level(level);
+        fixture.configure_queue(client, "q", fifo());
+        let job = fixture.send_message(client, "q", message("body"));
         let mut starts = Vec::new();
         for second in [5, 9] {
-            let lease = story.at(second).leases(ann, "q").unwrap();
-            starts.push(story.message(job).since);
-            story.fails(ann, "q", lease);
+            let lease = fixture.at(second).lease_one(client, "q").unwrap();
+            starts.push(fixture.message(job).reserved_at);
+            fixture.fail_lease(client, "q", lease);
         }
         assert_eq!(
-            story.message(job).first_delivered,
+            fixture.message(job).first_delivered,
             starts[0].filter(|_| level == LEVEL_3)
         );
     }
 }
 
 #[test]
-fn the_new_fields_keep_a_command_out_of_a_level_2_log() {
+fn commands_with_sqs_features_require_level_3() {
     let send = |message| {
-        Command::Send(Box::new(Send {
+        Command::Send(Box::new(SendCommand {
             tube: name("q"),
-            request: None,
+            idempotency_key: None,
             messages: vec![message],
         }))
     };
@@ -188,12 +210,12 @@ fn the_new_fields_keep_a_command_out_of_a_level_2_log() {
     };
     for command in [
         send(with_trailer()),
-        send(in_turn(0)),
-        send(unique()),
-        Command::Pull(Box::new(run(1))),
+        send(keeping_key_order(0)),
+        send(with_full_window()),
+        Command::Pull(Box::new(consecutive_pull(1))),
         Command::ReplaceDocument(Box::new(task)),
     ] {
         assert_eq!(command.level(), LEVEL_3, "{command:?}");
     }
-    assert_eq!(send(of_key("k")).level(), 2);
+    assert_eq!(send(keyed_message("k")).level(), 2);
 }

@@ -1,48 +1,48 @@
 //! Lengths of leases, the start of retention, and ages.
 
-use trellis_queue::{DiscardReason, managed::PerKey};
+use trellis_queue::{DiscardReason, managed::PerKeyPolicy};
 
 use super::*;
 
 #[test]
-fn an_extension_without_a_time_repeats_the_first_length() {
-    let (mut story, ann) = cluster();
-    story.queue(ann, "q", twice());
-    let job = story.sends(ann, "q", message("slow"));
-    let lease = story.pulls(
-        ann,
-        Pull {
+fn an_extension_without_a_timeout_uses_the_original_length() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, "q", two_retries());
+    let job = fixture.send_message(client, "q", message("slow"));
+    let lease = fixture.pull_messages(
+        client,
+        PullCommand {
             timeout: Some(Seconds(600)),
             ..pull("q", 1)
         },
     )[0];
-    story.settles(ann, "q", lease, End::Extend(Seconds(20)));
-    story
+    fixture.settle(client, "q", lease, Disposition::Extend(Seconds(20)));
+    fixture
         .at(10)
-        .settles(ann, "q", lease, End::Extend(Seconds(0)));
-    assert_eq!(story.message(job).until, Some(Timestamp(610_000)));
+        .settle(client, "q", lease, Disposition::Extend(Seconds(0)));
+    assert_eq!(fixture.message(job).until, Some(Timestamp(610_000)));
 }
 
 #[test]
 fn a_changed_timeout_reaches_sent_messages_but_not_puts() {
     for (timeout, expected) in [(600, [600, 600, 30]), (5, [30, 5, 30])] {
-        let (mut story, ann) = cluster_at(2);
-        story.queue(ann, "q", twice());
-        let old = story.sends(ann, "q", message("old"));
-        story.set(Setting::FeatureLevel(3));
-        let new = story.sends(ann, "q", message("new"));
-        let put = story.put_as(ann, "q", 1, 0, 30);
-        story.queue(
-            ann,
+        let (mut fixture, client) = setup_at_level(2);
+        fixture.configure_queue(client, "q", two_retries());
+        let old = fixture.send_message(client, "q", message("old"));
+        fixture.set(Setting::FeatureLevel(3));
+        let new = fixture.send_message(client, "q", message("new"));
+        let put = fixture.put_with(client, "q", 1, 0, 30);
+        fixture.configure_queue(
+            client,
             "q",
             Policy {
                 processing_timeout: Seconds(timeout),
-                ..twice()
+                ..two_retries()
             },
         );
-        story.pulls(ann, pull("q", 3));
+        fixture.pull_messages(client, pull("q", 3));
         assert_eq!(
-            [old, new, put].map(|job| story.message(job).until.unwrap().0 / 1_000),
+            [old, new, put].map(|job| fixture.message(job).until.unwrap().0 / 1_000),
             expected
         );
     }
@@ -50,52 +50,59 @@ fn a_changed_timeout_reaches_sent_messages_but_not_puts() {
 
 #[test]
 fn retention_starts_when_a_message_is_first_due() {
-    type Change = fn(&mut Story, SessionId, JobId);
+    type Change = fn(&mut Fixture, SessionId, JobId);
     let cases: [(Change, u64); 4] = [
         (|_, _, _| {}, 100),
-        (|story, ann, job| drop(story.at(7).kick_job(ann, job)), 7),
         (
-            |story, ann, job| drop(story.acts(ann, "a", &[job], Action::Move(name("b")))),
+            |fixture, client, job| drop(fixture.at(7).kick_job(client, job)),
+            7,
+        ),
+        (
+            |fixture, client, job| {
+                drop(fixture.apply_bulk(client, "a", &[job], BulkOperation::Move(name("b"))))
+            },
             100,
         ),
         (
-            |story, ann, job| {
-                story.at(101).takes(ann, &["a"]);
-                story.release(ann, job, 0, 0);
+            |fixture, client, job| {
+                fixture.at(101).try_reserve(client, &["a"]);
+                fixture.release(client, job, 0, 0);
             },
             100,
         ),
     ];
     for (change, due) in cases {
-        let (mut story, ann) = cluster();
+        let (mut fixture, client) = setup();
         for queue in ["a", "b"] {
-            story.queue(
-                ann,
+            fixture.configure_queue(
+                client,
                 queue,
                 Policy {
                     retention: Some(Seconds(20)),
-                    ..twice()
+                    ..two_retries()
                 },
             );
         }
-        let job = story.sends(
-            ann,
+        let job = fixture.send_message(
+            client,
             "a",
             Message {
                 delay_ms: 100_000,
                 ..message("later")
             },
         );
-        change(&mut story, ann, job);
-        let queue = story.at(due + 19).tick().message(job).queue;
+        change(&mut fixture, client, job);
+        let queue = fixture.at(due + 19).tick().message(job).queue;
         assert_eq!(
-            [19, 20].map(|age| story
-                .machine
-                .expiring(&queue, Seconds(age), story.machine.now())),
+            [19, 20].map(|age| fixture.machine.count_expired(
+                &queue,
+                Seconds(age),
+                fixture.machine.now()
+            )),
             [1, 0]
         );
         assert_eq!(
-            story.at(due + 39).tick().last.discarded,
+            fixture.at(due + 39).tick().last_outcome.discarded,
             [(queue, job, DiscardReason::Expired)]
         );
     }
@@ -103,22 +110,24 @@ fn retention_starts_when_a_message_is_first_due() {
 
 #[test]
 fn the_oldest_age_includes_blocked_keys() {
-    let (mut story, ann) = cluster();
-    story.queue(
-        ann,
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(
+        client,
         "q",
         Policy {
-            per_key: PerKey {
+            per_key: PerKeyPolicy {
                 ordered: true,
-                ..PerKey::default()
+                ..PerKeyPolicy::default()
             },
-            ..twice()
+            ..two_retries()
         },
     );
-    story.at(3).sends_all(ann, "q", vec![of_key("k"); 2]);
-    story.leases(ann, "q").unwrap();
+    fixture
+        .at(3)
+        .send_messages(client, "q", vec![keyed_message("k"); 2]);
+    fixture.lease_one(client, "q").unwrap();
     assert_eq!(
-        story.machine.oldest_ready(&name("q")),
+        fixture.machine.oldest_ready(&name("q")),
         Some(Timestamp(3_000))
     );
 }

@@ -11,12 +11,12 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::scan::Chain;
-use super::sector::{Head, SECTOR};
+use super::recovery::LogLayout;
+use super::sector::{SECTOR_BYTES, SectorHeader};
 use crate::codec;
-use crate::folder::replace_file;
+use crate::data_dir::replace_file;
 
-pub(super) const NAME: &str = "ACTIVE";
+pub(super) const FILE_NAME: &str = "ACTIVE";
 
 /// The open file. It is one sector, which is overwritten in place, so an update is atomic and needs no free space.
 pub(super) struct ActiveFile {
@@ -30,30 +30,37 @@ impl ActiveFile {
     /// # Errors
     ///
     /// `InvalidData` if it does not, or if the file is damaged; otherwise the I/O error.
-    pub(super) fn verify(dir: &Path, chain: &Chain) -> io::Result<()> {
-        let bytes = match fs::read(dir.join(NAME)) {
+    pub(super) fn verify(dir: &Path, layout: &LogLayout) -> io::Result<()> {
+        let bytes = match fs::read(dir.join(FILE_NAME)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             result => result?,
         };
-        let sector = <&[u8; SECTOR]>::try_from(&bytes[..]).ok();
-        let head = sector.and_then(|sector| Head::read(sector).ok());
-        let Some(Head { group, count, .. }) =
-            head.ok_or_else(|| codec::invalid(format!("{NAME} is damaged")))?
+        let sector = <&[u8; SECTOR_BYTES]>::try_from(&bytes[..]).ok();
+        let header = sector.and_then(|sector| SectorHeader::read(sector).ok());
+        let Some(SectorHeader {
+            write_number: first_write,
+            sector_count: sectors,
+            ..
+        }) = header.ok_or_else(|| codec::invalid_data(format!("{FILE_NAME} is damaged")))?
         else {
             return Ok(());
         };
-        if chain.last < group {
-            return Err(codec::invalid(format!(
-                "it ends with group {}, and the segment that begins with group {group} is missing or outdated",
-                chain.last
+        if layout.last_write < first_write {
+            return Err(codec::invalid_data(format!(
+                "it ends with group {}, and the segment that begins with group {first_write} is missing or outdated",
+                layout.last_write
             )));
         }
-        match chain.live.iter().find(|(_, whole)| whole.first == group) {
-            Some((segment, _)) if segment.sectors != count => Err(codec::invalid(format!(
+        match layout
+            .live
+            .iter()
+            .find(|(_, writes)| writes.first == first_write)
+        {
+            Some((segment, _)) if segment.sectors != sectors => Err(codec::invalid_data(format!(
                 "{} has {} bytes, but was created with {}",
                 segment.name(),
-                u64::from(segment.sectors) * SECTOR as u64,
-                u64::from(count) * SECTOR as u64
+                u64::from(segment.sectors) * SECTOR_BYTES as u64,
+                u64::from(sectors) * SECTOR_BYTES as u64
             ))),
             _ => Ok(()),
         }
@@ -61,26 +68,26 @@ impl ActiveFile {
 
     /// Opens the file, and creates it if necessary.
     pub(super) fn open(dir: &Path, sync: bool) -> io::Result<Self> {
-        let path = dir.join(NAME);
+        let path = dir.join(FILE_NAME);
         match (path.exists(), sync) {
             (true, _) => {}
-            (false, true) => replace_file(&path, &[0; SECTOR])?,
-            (false, false) => fs::write(&path, [0; SECTOR])?,
+            (false, true) => replace_file(&path, &[0; SECTOR_BYTES])?,
+            (false, false) => fs::write(&path, [0; SECTOR_BYTES])?,
         }
         let file = File::options().write(true).open(path)?;
         Ok(Self { file, sync })
     }
 
     /// Records the segment of this many sectors that begins with `group`. That group must be on disk.
-    pub(super) fn record(&self, group: u64, sectors: u32) -> io::Result<()> {
-        let head = Head {
-            group,
+    pub(super) fn record(&self, first_write: u64, sectors: u32) -> io::Result<()> {
+        let header = SectorHeader {
+            write_number: first_write,
             attempt: 0,
             index: 0,
-            count: sectors,
+            sector_count: sectors,
         };
-        let mut sector = [0; SECTOR];
-        head.seal(&mut sector);
+        let mut sector = [0; SECTOR_BYTES];
+        header.seal(&mut sector);
         self.file.write_all_at(&sector, 0)?;
         if self.sync {
             self.file.sync_data()?;

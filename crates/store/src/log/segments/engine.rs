@@ -10,50 +10,50 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use trellis_types::seeded::{Bug, planted};
 
-use super::super::engine::{LogEngine, Step};
+use super::super::engine::{LogEngine, LogOp};
 use super::active::ActiveFile;
-use super::group::{self, GROUP_HEAD, Layout};
-use super::index::{Index, Run};
-use super::line::Line;
-use super::scan::{self, Chain};
-use super::sector::{self, ROOM, SECTOR};
-use super::segment::{Aligned, Files, Segment};
-use super::spares::Spares;
-use super::stream::{Found, Place, Stream};
+use super::atomic_write::{self, AtomicWriteEncoder, WRITE_HEADER_BYTES};
+use super::index::{FrameIndex, FrameRun};
+use super::pool::SegmentPool;
+use super::reader::{OwnedRecord, RecordOffset, SegmentReader};
+use super::record::LogRecord;
+use super::recovery::{self, LogLayout};
+use super::sector::{self, PAYLOAD_BYTES, SECTOR_BYTES};
+use super::segment::{AlignedBuffer, Segment, SegmentFiles};
 use crate::codec;
-use crate::folder::sync_dir;
+use crate::data_dir::sync_dir;
 use crate::free_space::free_space;
 use crate::options::LogOptions;
 
 /// The log in segments.
-pub(crate) struct Segments {
+pub(crate) struct SegmentLog {
     sync: bool,
     /// Sectors of a segment.
-    sectors: u32,
-    index: RwLock<Index>,
-    pen: Mutex<Pen>,
-    spares: Spares,
+    segment_sectors: u32,
+    index: RwLock<FrameIndex>,
+    appender: Mutex<Appender>,
+    pool: SegmentPool,
     active: ActiveFile,
 }
 
 /// Where the next group goes. Whoever writes has it.
-struct Pen {
+struct Appender {
     /// All segments that count, oldest first, with their first groups. The last one is written.
-    live: VecDeque<(Arc<Segment>, u64)>,
+    live_segments: VecDeque<(Arc<Segment>, u64)>,
     file: Option<File>,
     /// The sector behind the last group.
-    at: u32,
+    next_sector: u32,
     /// The number of the next group.
-    group: u64,
+    next_write: u64,
     attempt: u32,
-    layout: Layout,
+    encoder: AtomicWriteEncoder,
     /// What is on the disk may not be what was written: nothing more is.
-    is_broken: bool,
+    has_failed: bool,
     /// Syncs that came back.
     syncs: u64,
 }
 
-impl Segments {
+impl SegmentLog {
     /// Opens or makes the log in `dir`: reads every sector of it. Of a write that a crash left
     /// unfinished nothing is left after that.
     ///
@@ -68,189 +68,212 @@ impl Segments {
         if options.sync {
             dir.parent().map_or(Ok(()), sync_dir)?;
         }
-        let Files { found, begun } = Segment::all(dir)?;
-        let next = found.last().map_or(1, |(number, _)| number + 1);
-        let scanned: Vec<_> = found
+        let SegmentFiles {
+            segments,
+            temp_files,
+        } = Segment::list(dir)?;
+        let next_file_number = segments.last().map_or(1, |(number, _)| number + 1);
+        let scans: Vec<_> = segments
             .into_iter()
-            .map(|(_, segment)| scan::scan(segment))
+            .map(|(_, segment)| recovery::scan_segment(segment))
             .collect::<io::Result<_>>()?;
-        for segment in &scanned {
+        for segment in &scans {
             segment.check_length(options.segment_bytes)?;
         }
-        let chain = scan::judge(scanned)?;
-        ActiveFile::verify(dir, &chain)?;
-        let index = replay(&chain)?;
-        for path in begun {
+        let layout = recovery::reconstruct_log(scans)?;
+        ActiveFile::verify(dir, &layout)?;
+        let index = build_index(&layout)?;
+        for path in temp_files {
             fs::remove_file(path)?;
         }
         // A file may have got its name just before a process ended.
         if options.sync {
             sync_dir(dir)?;
         }
-        let Chain {
+        let LogLayout {
             live,
-            spare,
-            last,
-            is_torn,
+            spares,
+            last_write,
+            has_torn_write,
             ..
-        } = chain;
-        if is_torn {
+        } = layout;
+        if has_torn_write {
             tracing::warn!(
-                group = last + 1,
+                group = last_write + 1,
                 "discarding an incomplete last write left by a crash; it was never acknowledged"
             );
         }
         let file = match live.last() {
-            Some((segment, whole)) => Some(write_again(
+            Some((segment, writes)) => Some(rewrite_last_write(
                 segment,
-                whole.last_begin,
-                whole.end,
+                writes.last_start_sector,
+                writes.end_sector,
                 options.sync,
             )?),
             None => None,
         };
         let active = ActiveFile::open(dir, options.sync)?;
-        if let Some((segment, whole)) = live.last() {
-            active.record(whole.first, segment.sectors)?;
+        if let Some((segment, writes)) = live.last() {
+            active.record(writes.first, segment.sectors)?;
         }
-        let sectors = u32::try_from(options.segment_bytes / SECTOR)
+        let segment_sectors = u32::try_from(options.segment_bytes / SECTOR_BYTES)
             .unwrap_or(u32::MAX)
             .max(1);
-        let most = (options.spare_bytes / options.segment_bytes.max(SECTOR)).max(1);
-        let room = {
+        let spares_max = (options.spare_bytes / options.segment_bytes.max(SECTOR_BYTES)).max(1);
+        let free_bytes = {
             let dir = dir.to_owned();
             Box::new(move || free_space(&dir).map(|space| space.free))
         };
         Ok(Self {
             sync: options.sync,
-            sectors,
+            segment_sectors,
             active,
             index: RwLock::new(index),
-            pen: Mutex::new(Pen {
-                at: live.last().map_or(0, |(_, whole)| whole.end),
-                live: live
+            appender: Mutex::new(Appender {
+                next_sector: live.last().map_or(0, |(_, writes)| writes.end_sector),
+                live_segments: live
                     .into_iter()
-                    .map(|(it, whole)| (it, whole.first))
+                    .map(|(live_segment, writes)| (live_segment, writes.first))
                     .collect(),
                 file,
-                group: last + 1,
+                next_write: last_write + 1,
                 attempt: rand::random(),
-                layout: Layout::default(),
-                is_broken: false,
+                encoder: AtomicWriteEncoder::default(),
+                has_failed: false,
                 syncs: 0,
             }),
-            spares: Spares::new(
+            pool: SegmentPool::new(
                 dir.to_owned(),
-                (sectors, most, options.sync),
-                spare,
-                next,
-                room,
+                (segment_sectors, spares_max, options.sync),
+                spares,
+                next_file_number,
+                free_bytes,
             )?,
         })
     }
 
-    fn write_group(&self, pen: &mut Pen, lines: &[Line<'_>]) -> io::Result<()> {
-        let (segment, begin, mut place) = self.put_down(pen, lines)?;
+    fn write_and_index(
+        &self,
+        appender: &mut Appender,
+        records: &[LogRecord<'_>],
+    ) -> io::Result<()> {
+        let (segment, first_sector, mut payload_offset) = self.write_to_disk(appender, records)?;
         let mut index = self.index.write();
-        for line in lines {
-            let (sector, byte) = (place / ROOM, place % ROOM);
-            let at = Place {
-                group: pen.group,
-                sector: begin + sector as u32,
+        for record in records {
+            let (sector, byte) = (
+                payload_offset / PAYLOAD_BYTES,
+                payload_offset % PAYLOAD_BYTES,
+            );
+            let offset = RecordOffset {
+                write_number: appender.next_write,
+                sector: first_sector + sector as u32,
                 byte: byte as u16,
             };
-            index.apply(line, &segment, at)?;
-            place += line.bytes();
+            index.apply(record, &segment, offset)?;
+            payload_offset += record.encoded_len();
         }
         drop(index);
-        pen.group += 1;
+        appender.next_write += 1;
         Ok(())
     }
 
     /// Writes `lines` as the next group; they are on the disk when it returns. Returns the segment,
     /// where in it the group begins, and where in the group's content the lines do.
-    fn put_down(
+    fn write_to_disk(
         &self,
-        pen: &mut Pen,
-        lines: &[Line<'_>],
+        appender: &mut Appender,
+        records: &[LogRecord<'_>],
     ) -> io::Result<(Arc<Segment>, u32, usize)> {
-        let (bytes, count) = measure(lines)?;
-        let id = (pen.group, pen.attempt);
-        let first = self.index.read().oldest();
-        let oldest = |pen: &Pen, none: u64| match first {
-            Some(group) => pen.holding(group),
-            None => none,
+        let (bytes, sectors) = encoded_size(records)?;
+        let id = (appender.next_write, appender.attempt);
+        let first_write = self.index.read().oldest_write();
+        let oldest_live = |appender: &Appender, fallback: u64| match first_write {
+            Some(write_number) => appender.first_write_of_segment(write_number),
+            None => fallback,
         };
-        if let Some((segment, first)) = pen.live.back().cloned()
-            && segment.sectors - pen.at >= count
+        if let Some((segment, first_write)) = appender.live_segments.back().cloned()
+            && segment.sectors - appender.next_sector >= sectors
         {
-            let (begin, oldest) = (pen.at, oldest(pen, first));
-            let content = pen.layout.lay(id, oldest, lines, count);
-            let file = pen
+            let (first_sector, oldest_live) =
+                (appender.next_sector, oldest_live(appender, first_write));
+            let encoded = appender.encoder.encode(id, oldest_live, records, sectors);
+            let file = appender
                 .file
                 .as_ref()
                 .ok_or_else(|| io::Error::other("no segment is open"))?;
-            pen.syncs += put(file, begin, content, self.sync)?;
-            pen.at += count;
-            self.free(pen, oldest);
-            return Ok((segment, begin, GROUP_HEAD));
+            appender.syncs += write_sectors(file, first_sector, encoded, self.sync)?;
+            appender.next_sector += sectors;
+            self.free_segments(appender, oldest_live);
+            return Ok((segment, first_sector, WRITE_HEADER_BYTES));
         }
 
         // A new segment holds all names, so that those before it need not be kept for theirs.
-        let names = self.index.read().names().clone();
-        let names = names.iter().map(|(name, value)| Line::Name { name, value });
-        let all: Vec<Line<'_>> = names.chain(lines.iter().copied()).collect();
-        let (all_bytes, count) = measure(&all)?;
-        let oldest = oldest(pen, pen.group);
-        let content = pen.layout.lay(id, oldest, &all, count);
-        let segment = if count > self.sectors {
-            self.spares.make_of(content)?
+        let values = self.index.read().named_values().clone();
+        let values = values
+            .iter()
+            .map(|(name, value)| LogRecord::SetValue { name, value });
+        let all_records: Vec<LogRecord<'_>> = values.chain(records.iter().copied()).collect();
+        let (all_bytes, sectors) = encoded_size(&all_records)?;
+        let oldest_live = oldest_live(appender, appender.next_write);
+        let encoded = appender
+            .encoder
+            .encode(id, oldest_live, &all_records, sectors);
+        let segment = if sectors > self.segment_sectors {
+            self.pool.create_oversized(encoded)?
         } else {
-            let segment = self.spares.take()?;
-            let file = segment.open()?;
-            pen.syncs += put(&file, 0, content, self.sync)?;
-            pen.file = Some(file);
+            let segment = self.pool.take()?;
+            let file = segment.open_for_writing()?;
+            appender.syncs += write_sectors(&file, 0, encoded, self.sync)?;
+            appender.file = Some(file);
             segment
         };
-        self.active.record(pen.group, segment.sectors)?;
-        pen.live.push_back((segment.clone(), pen.group));
-        pen.at = count;
-        self.free(pen, oldest);
-        Ok((segment, 0, GROUP_HEAD + all_bytes - bytes))
+        self.active.record(appender.next_write, segment.sectors)?;
+        appender
+            .live_segments
+            .push_back((segment.clone(), appender.next_write));
+        appender.next_sector = sectors;
+        self.free_segments(appender, oldest_live);
+        Ok((segment, 0, WRITE_HEADER_BYTES + all_bytes - bytes))
     }
 
     /// The last group says that no group before `oldest` counts.
-    fn free(&self, pen: &mut Pen, oldest: u64) {
-        let kept = pen.live.partition_point(|(_, first)| *first < oldest);
-        if kept > 0 {
-            self.spares
-                .give(pen.live.drain(..kept).map(|(segment, _)| segment));
+    fn free_segments(&self, appender: &mut Appender, oldest_live: u64) {
+        let obsolete = appender
+            .live_segments
+            .partition_point(|(_, first_write)| *first_write < oldest_live);
+        if obsolete > 0 {
+            self.pool.recycle(
+                appender
+                    .live_segments
+                    .drain(..obsolete)
+                    .map(|(segment, _)| segment),
+            );
         }
     }
 
     /// The frames of `run` from `wanted` on, below `end`, until they are `bytes_max` bytes.
     fn read_run(
-        run: &Run,
-        wanted: u64,
+        run: &FrameRun,
+        start: u64,
         end: u64,
         bytes_max: usize,
     ) -> io::Result<Vec<(u64, Bytes)>> {
-        let mut stream = Stream::at(&run.segment, run.place)?;
-        let mut next = run.index;
+        let mut reader = SegmentReader::at_record(&run.segment, run.offset)?;
+        let mut next_index = run.index;
         let (mut frames, mut bytes) = (Vec::new(), 0_usize);
-        while next < end && (frames.is_empty() || bytes < bytes_max) {
-            match stream.next_line()? {
-                None => drop(stream.next_group()?),
-                Some((_, Found::Put { index, frame })) if index == next => {
-                    if index >= wanted {
+        while next_index < end && (frames.is_empty() || bytes < bytes_max) {
+            match reader.next_record()? {
+                None => drop(reader.next_write()?),
+                Some((_, OwnedRecord::Put { index, frame })) if index == next_index => {
+                    if index >= start {
                         bytes = bytes.saturating_add(frame.len());
                         frames.push((index, frame));
                     }
-                    next += 1;
+                    next_index += 1;
                 }
-                Some((_, Found::Put { index, .. })) => {
-                    return Err(codec::invalid(format!(
-                        "found frame {index} in {} where frame {next} was expected",
+                Some((_, OwnedRecord::Put { index, .. })) => {
+                    return Err(codec::invalid_data(format!(
+                        "found frame {index} in {} where frame {next_index} was expected",
                         run.segment.name()
                     )));
                 }
@@ -263,40 +286,44 @@ impl Segments {
     /// Syncs that came back.
     #[cfg(test)]
     pub(super) fn syncs(&self) -> u64 {
-        self.pen.lock().syncs
+        self.appender.lock().syncs
     }
 
     #[cfg(test)]
-    pub(super) fn index(&self) -> &RwLock<Index> {
+    pub(super) fn index(&self) -> &RwLock<FrameIndex> {
         &self.index
     }
 
     #[cfg(test)]
-    pub(super) fn spares(&self) -> &Spares {
-        &self.spares
+    pub(super) fn pool(&self) -> &SegmentPool {
+        &self.pool
     }
 }
 
-impl Pen {
+impl Appender {
     /// The first group of the segment that holds `group`.
-    fn holding(&self, group: u64) -> u64 {
-        let behind = self.live.partition_point(|(_, first)| *first <= group);
-        let at = behind.checked_sub(1).and_then(|at| self.live.get(at));
-        at.map_or(group, |(_, first)| *first)
+    fn first_write_of_segment(&self, write_number: u64) -> u64 {
+        let next = self
+            .live_segments
+            .partition_point(|(_, first_write)| *first_write <= write_number);
+        let slot = next
+            .checked_sub(1)
+            .and_then(|slot| self.live_segments.get(slot));
+        slot.map_or(write_number, |(_, first_write)| *first_write)
     }
 }
 
-impl LogEngine for Segments {
-    fn write(&self, steps: &[Step<'_>]) -> io::Result<()> {
-        let lines: Vec<Line<'_>> = steps.iter().map(Line::from).collect();
-        let mut pen = self.pen.lock();
-        if pen.is_broken {
+impl LogEngine for SegmentLog {
+    fn write(&self, ops: &[LogOp<'_>]) -> io::Result<()> {
+        let records: Vec<LogRecord<'_>> = ops.iter().map(LogRecord::from).collect();
+        let mut appender = self.appender.lock();
+        if appender.has_failed {
             return Err(io::Error::other("an earlier write failed"));
         }
-        self.index.read().check(&lines)?;
-        let written = self.write_group(&mut pen, &lines);
-        pen.is_broken = written.is_err();
-        written
+        self.index.read().check(&records)?;
+        let result = self.write_and_index(&mut appender, &records);
+        appender.has_failed = result.is_err();
+        result
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>> {
@@ -304,14 +331,14 @@ impl LogEngine for Segments {
         let mut range = range;
         while frames.is_empty() || bytes < bytes_max {
             // While the run is held its segment is not written again.
-            let Some((wanted, run)) = self.index.read().find(&range) else {
+            let Some((start, run)) = self.index.read().find(&range) else {
                 break;
             };
-            if !frames.is_empty() && wanted != range.start {
+            if !frames.is_empty() && start != range.start {
                 break;
             }
             let end = run.end.min(range.end);
-            let more = Self::read_run(&run, wanted, end, bytes_max.saturating_sub(bytes))?;
+            let more = Self::read_run(&run, start, end, bytes_max.saturating_sub(bytes))?;
             bytes += more.iter().map(|(_, frame)| frame.len()).sum::<usize>();
             range.start = more.last().map_or(end, |(index, _)| index + 1);
             frames.extend(more);
@@ -319,31 +346,31 @@ impl LogEngine for Segments {
         Ok(frames)
     }
 
-    fn named(&self, name: &str) -> io::Result<Option<Bytes>> {
-        Ok(self.index.read().names().get(name).cloned())
+    fn named_value(&self, name: &str) -> io::Result<Option<Bytes>> {
+        Ok(self.index.read().named_values().get(name).cloned())
     }
 
     fn reclaim(&self) -> io::Result<()> {
         // Says what does not count any more; the segments of before that are freed.
         self.write(&[])?;
-        self.spares.reclaim()
+        self.pool.reclaim()
     }
 
-    fn health(&self) -> io::Result<()> {
-        self.spares.health()
+    fn check_health(&self) -> io::Result<()> {
+        self.pool.check_health()
     }
 }
 
 /// Bytes and sectors of a group with `lines`.
-fn measure(lines: &[Line<'_>]) -> io::Result<(usize, u32)> {
-    let bytes = group::bytes(lines);
-    let count = u32::try_from(sector::sectors(bytes)).map_err(io::Error::other)?;
-    Ok((bytes, count))
+fn encoded_size(records: &[LogRecord<'_>]) -> io::Result<(usize, u32)> {
+    let bytes = atomic_write::payload_bytes(records);
+    let sectors = u32::try_from(sector::sectors_for(bytes)).map_err(io::Error::other)?;
+    Ok((bytes, sectors))
 }
 
 /// Writes sectors from sector `at` on; they are on the disk when it returns. How many syncs came back: none or one.
-fn put(file: &File, at: u32, content: &[u8], sync: bool) -> io::Result<u64> {
-    file.write_all_at(content, u64::from(at) * SECTOR as u64)?;
+fn write_sectors(file: &File, first_sector: u32, content: &[u8], sync: bool) -> io::Result<u64> {
+    file.write_all_at(content, u64::from(first_sector) * SECTOR_BYTES as u64)?;
     if !sync || planted(Bug::FsyncSkipped) {
         return Ok(0);
     }
@@ -353,29 +380,29 @@ fn put(file: &File, at: u32, content: &[u8], sync: bool) -> io::Result<u64> {
 
 /// Writes the last group once more. Its write may have been ended by a failed sync, after which it
 /// can be read and is not on the disk.
-fn write_again(segment: &Segment, begin: u32, end: u32, sync: bool) -> io::Result<File> {
-    let file = segment.open()?;
-    let mut memory = Aligned::new((end - begin) as usize * SECTOR);
-    let content = memory.get();
+fn rewrite_last_write(segment: &Segment, start: u32, end: u32, sync: bool) -> io::Result<File> {
+    let file = segment.open_for_writing()?;
+    let mut buffer = AlignedBuffer::new((end - start) as usize * SECTOR_BYTES);
+    let content = buffer.as_mut_slice();
     // As the start has seen it: through the page cache.
-    File::open(&segment.path)?.read_exact_at(content, u64::from(begin) * SECTOR as u64)?;
-    put(&file, begin, content, sync)?;
+    File::open(&segment.path)?.read_exact_at(content, u64::from(start) * SECTOR_BYTES as u64)?;
+    write_sectors(&file, start, content, sync)?;
     Ok(file)
 }
 
 /// Carries out all groups that count, in order.
-fn replay(chain: &Chain) -> io::Result<Index> {
-    let mut index = Index::default();
-    for (segment, whole) in &chain.live {
-        let (mut stream, _) = Stream::group(segment, 0, whole.first)?;
+fn build_index(layout: &LogLayout) -> io::Result<FrameIndex> {
+    let mut index = FrameIndex::default();
+    for (segment, writes) in &layout.live {
+        let (mut reader, _) = SegmentReader::at_write(segment, 0, writes.first)?;
         loop {
-            while let Some((place, found)) = stream.next_line()? {
-                index.apply(&found.line(), segment, place)?;
+            while let Some((offset, record)) = reader.next_record()? {
+                index.apply(&record.as_record(), segment, offset)?;
             }
-            if stream.end() >= whole.end {
+            if reader.end_sector() >= writes.end_sector {
                 break;
             }
-            stream.next_group()?;
+            reader.next_write()?;
         }
     }
     Ok(index)

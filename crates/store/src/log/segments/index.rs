@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::line::Line;
+use super::reader::RecordOffset;
+use super::record::LogRecord;
 use super::segment::Segment;
-use super::stream::Place;
 use crate::codec;
 
 /// A mark each so many sectors: a read that begins between two of them passes over that much.
-const MARK_EVERY: u32 = 128;
+const MARK_INTERVAL_SECTORS: u32 = 128;
 
 /// Which frames there are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Extent {
+pub(super) struct FrameRange {
     first: u64,
     /// Where the next one goes; `first` if there is none.
     end: u64,
@@ -23,10 +23,10 @@ pub(super) struct Extent {
 
 /// What a line does to the frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Change {
-    Nothing,
+enum RangeChange {
+    Unchanged,
     /// One more at the end.
-    Longer,
+    Appended,
     /// Those before the new first are gone.
     Purged,
     /// Those from the new end on are gone.
@@ -35,7 +35,7 @@ enum Change {
     Emptied,
 }
 
-impl Extent {
+impl FrameRange {
     fn is_empty(self) -> bool {
         self.first >= self.end
     }
@@ -43,11 +43,11 @@ impl Extent {
     /// # Errors
     ///
     /// It would leave a hole, or replace a frame.
-    fn change(&mut self, line: &Line<'_>) -> io::Result<Change> {
+    fn apply(&mut self, record: &LogRecord<'_>) -> io::Result<RangeChange> {
         let Self { first, end } = *self;
-        match *line {
-            Line::Name { .. } => Ok(Change::Nothing),
-            Line::Put { index, .. } => {
+        match *record {
+            LogRecord::SetValue { .. } => Ok(RangeChange::Unchanged),
+            LogRecord::Put { index, .. } => {
                 if self.is_empty() {
                     self.first = index;
                 } else if index != end {
@@ -57,23 +57,26 @@ impl Extent {
                     )));
                 }
                 self.end = index + 1;
-                Ok(Change::Longer)
+                Ok(RangeChange::Appended)
             }
-            Line::Remove { start, end: upto } => {
-                if self.is_empty() || start >= upto || upto <= first || start >= end {
-                    Ok(Change::Nothing)
-                } else if start <= first && upto >= end {
+            LogRecord::Remove {
+                start,
+                end: removed_end,
+            } => {
+                if self.is_empty() || start >= removed_end || removed_end <= first || start >= end {
+                    Ok(RangeChange::Unchanged)
+                } else if start <= first && removed_end >= end {
                     *self = Self::default();
-                    Ok(Change::Emptied)
+                    Ok(RangeChange::Emptied)
                 } else if start <= first {
-                    self.first = upto;
-                    Ok(Change::Purged)
-                } else if upto >= end {
+                    self.first = removed_end;
+                    Ok(RangeChange::Purged)
+                } else if removed_end >= end {
                     self.end = start;
-                    Ok(Change::Truncated)
+                    Ok(RangeChange::Truncated)
                 } else {
                     Err(io::Error::other(format!(
-                        "cannot remove {start} to {upto} from the middle of {first} to {end}"
+                        "cannot remove {start} to {removed_end} from the middle of {first} to {end}"
                     )))
                 }
             }
@@ -83,17 +86,17 @@ impl Extent {
 
 /// Where a run of frames begins; the next mark is where it ends. Within a run the frames lie one
 /// behind the other in one segment, with nothing of theirs removed from between.
-struct Mark {
+struct IndexMark {
     index: u64,
-    place: Place,
+    offset: RecordOffset,
     segment: Arc<Segment>,
 }
 
 /// A run of frames, or a part of one.
-pub(super) struct Run {
+pub(super) struct FrameRun {
     pub(super) segment: Arc<Segment>,
     /// Where frame `index` begins.
-    pub(super) place: Place,
+    pub(super) offset: RecordOffset,
     pub(super) index: u64,
     /// The index behind the run.
     pub(super) end: u64,
@@ -101,28 +104,28 @@ pub(super) struct Run {
 
 /// What is where: all that must be in memory of the log on disk.
 #[derive(Default)]
-pub(super) struct Index {
-    extent: Extent,
+pub(super) struct FrameIndex {
+    frames: FrameRange,
     /// By index and by place alike.
-    marks: VecDeque<Mark>,
+    marks: VecDeque<IndexMark>,
     /// The next frame begins a run in any case.
-    is_cut: bool,
-    names: BTreeMap<String, Bytes>,
+    needs_mark: bool,
+    named_values: BTreeMap<String, Bytes>,
 }
 
-impl Index {
+impl FrameIndex {
     /// Whether `lines` can be carried out, before they are written.
     ///
     /// # Errors
     ///
     /// What would go wrong.
-    pub(super) fn check(&self, lines: &[Line<'_>]) -> io::Result<()> {
-        let mut extent = self.extent;
-        for line in lines {
-            if !line.fits() {
+    pub(super) fn check(&self, records: &[LogRecord<'_>]) -> io::Result<()> {
+        let mut frames = self.frames;
+        for record in records {
+            if !record.lengths_fit() {
                 return Err(io::Error::other("a record exceeds 4 GiB"));
             }
-            extent.change(line)?;
+            frames.apply(record)?;
         }
         Ok(())
     }
@@ -134,89 +137,89 @@ impl Index {
     /// `InvalidData` if it can't follow the lines before it.
     pub(super) fn apply(
         &mut self,
-        line: &Line<'_>,
+        record: &LogRecord<'_>,
         segment: &Arc<Segment>,
-        place: Place,
+        offset: RecordOffset,
     ) -> io::Result<()> {
-        if let Line::Name { name, value } = *line {
+        if let LogRecord::SetValue { name, value } = *record {
             let value = Bytes::copy_from_slice(value);
-            match self.names.get_mut(name) {
-                Some(present) => *present = value,
-                None => drop(self.names.insert(name.to_owned(), value)),
+            match self.named_values.get_mut(name) {
+                Some(current) => *current = value,
+                None => drop(self.named_values.insert(name.to_owned(), value)),
             }
         }
-        match self.extent.change(line).map_err(codec::invalid)? {
-            Change::Nothing => {}
-            Change::Longer => {
-                let goes_on = self.marks.back().is_some_and(|mark| {
+        match self.frames.apply(record).map_err(codec::invalid_data)? {
+            RangeChange::Unchanged => {}
+            RangeChange::Appended => {
+                let continues_run = self.marks.back().is_some_and(|mark| {
                     Arc::ptr_eq(&mark.segment, segment)
-                        && place.sector - mark.place.sector < MARK_EVERY
+                        && offset.sector - mark.offset.sector < MARK_INTERVAL_SECTORS
                 });
-                if !goes_on || self.is_cut {
-                    self.is_cut = false;
-                    self.marks.push_back(Mark {
-                        index: self.extent.end - 1,
-                        place,
+                if !continues_run || self.needs_mark {
+                    self.needs_mark = false;
+                    self.marks.push_back(IndexMark {
+                        index: self.frames.end - 1,
+                        offset,
                         segment: segment.clone(),
                     });
                 }
             }
-            Change::Purged => {
+            RangeChange::Purged => {
                 while self
                     .marks
                     .get(1)
-                    .is_some_and(|it| it.index <= self.extent.first)
+                    .is_some_and(|other_mark| other_mark.index <= self.frames.first)
                 {
                     self.marks.pop_front();
                 }
             }
-            Change::Truncated => {
+            RangeChange::Truncated => {
                 while self
                     .marks
                     .back()
-                    .is_some_and(|it| it.index >= self.extent.end)
+                    .is_some_and(|other_mark| other_mark.index >= self.frames.end)
                 {
                     self.marks.pop_back();
                 }
-                self.is_cut = true;
+                self.needs_mark = true;
             }
-            Change::Emptied => self.marks.clear(),
+            RangeChange::Emptied => self.marks.clear(),
         }
         Ok(())
     }
 
     /// The run with the first frame of `range` that there is, and which frame that is.
-    pub(super) fn find(&self, range: &Range<u64>) -> Option<(u64, Run)> {
-        let wanted = range.start.max(self.extent.first);
-        if wanted >= range.end.min(self.extent.end) {
+    pub(super) fn find(&self, range: &Range<u64>) -> Option<(u64, FrameRun)> {
+        let start = range.start.max(self.frames.first);
+        if start >= range.end.min(self.frames.end) {
             return None;
         }
-        let behind = self.marks.partition_point(|mark| mark.index <= wanted);
-        let mark = self.marks.get(behind.checked_sub(1)?)?;
+        let next = self.marks.partition_point(|mark| mark.index <= start);
+        let mark = self.marks.get(next.checked_sub(1)?)?;
         let end = self
             .marks
-            .get(behind)
-            .map_or(self.extent.end, |it| it.index);
-        let run = Run {
+            .get(next)
+            .map_or(self.frames.end, |next_mark| next_mark.index);
+        let run = FrameRun {
             segment: mark.segment.clone(),
-            place: mark.place,
+            offset: mark.offset,
             index: mark.index,
             end,
         };
-        Some((wanted, run))
+        Some((start, run))
     }
 
     /// The group with the oldest frame, if there is any.
-    pub(super) fn oldest(&self) -> Option<u64> {
-        self.marks.front().map(|mark| mark.place.group)
+    pub(super) fn oldest_write(&self) -> Option<u64> {
+        self.marks.front().map(|mark| mark.offset.write_number)
     }
 
-    pub(super) fn names(&self) -> &BTreeMap<String, Bytes> {
-        &self.names
+    pub(super) fn named_values(&self) -> &BTreeMap<String, Bytes> {
+        &self.named_values
     }
 
     #[cfg(test)]
-    pub(super) fn marks(&self) -> (usize, usize) {
-        (self.marks.len(), size_of::<Mark>())
+    pub(super) fn mark_count_and_size(&self) -> (usize, usize) {
+        (self.marks.len(), size_of::<IndexMark>())
     }
 }

@@ -7,20 +7,20 @@
 //! thought of crashes and damage.
 
 mod active;
+mod atomic_write;
 mod engine;
-mod group;
 mod index;
-mod line;
-mod scan;
+mod pool;
+mod reader;
+mod record;
+mod recovery;
 mod sector;
 mod segment;
-mod spares;
 #[cfg(test)]
-mod stories;
-mod stream;
+mod tests;
 #[cfg(feature = "tamper")]
-mod tear;
+mod torn_write;
 
-pub(crate) use engine::Segments;
+pub(crate) use engine::SegmentLog;
 #[cfg(feature = "tamper")]
-pub(crate) use tear::tear;
+pub(crate) use torn_write::inject_torn_write;

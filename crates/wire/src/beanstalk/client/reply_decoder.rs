@@ -15,18 +15,18 @@ const REPLY_LINE_BYTES_MAX: usize = 512;
 pub struct ReplyDecoder {
     buffer: BytesMut,
     /// A line that was read and whose body is still arriving.
-    head: Option<Head>,
+    header: Option<ReplyHeader>,
 }
 
 /// A server said something that is no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BadReply {
+pub struct ReplyError {
     /// The line, or as much of it as had arrived when it became too long; or the two bytes that
     /// stand where a body's CRLF belongs.
     pub found: Bytes,
 }
 
-impl fmt::Display for BadReply {
+impl fmt::Display for ReplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -36,24 +36,24 @@ impl fmt::Display for BadReply {
     }
 }
 
-impl error::Error for BadReply {}
+impl error::Error for ReplyError {}
 
 #[derive(Clone, Copy, Debug)]
-struct Head {
-    kind: Kind,
+struct ReplyHeader {
+    kind: BodyReplyKind,
     body_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum BodyReplyKind {
     Reserved(JobId),
     Found(JobId),
     Ok,
 }
 
-enum Line {
-    Whole(Reply),
-    Head(Head),
+enum ReplyLine {
+    Complete(Reply),
+    Header(ReplyHeader),
 }
 
 impl ReplyDecoder {
@@ -77,14 +77,14 @@ impl ReplyDecoder {
     /// # Errors
     ///
     /// [`BadReply`] if what has arrived cannot be the beginning of a reply.
-    pub fn step(&mut self) -> Option<Result<Reply, BadReply>> {
-        let head = match self.head {
-            Some(head) => head,
+    pub fn step(&mut self) -> Option<Result<Reply, ReplyError>> {
+        let header = match self.header {
+            Some(header) => header,
             None => {
                 let window = &self.buffer[..self.buffer.len().min(REPLY_LINE_BYTES_MAX)];
                 let Some(lf) = memchr::memchr(b'\n', window) else {
                     return (window.len() == REPLY_LINE_BYTES_MAX).then(|| {
-                        Err(BadReply {
+                        Err(ReplyError {
                             found: Bytes::copy_from_slice(window),
                         })
                     });
@@ -92,36 +92,36 @@ impl ReplyDecoder {
                 let line = window[..lf].strip_suffix(b"\r").and_then(parse);
                 match line {
                     None => {
-                        return Some(Err(BadReply {
+                        return Some(Err(ReplyError {
                             found: self.take(lf + 1, 0),
                         }));
                     }
-                    Some(Line::Whole(reply)) => {
+                    Some(ReplyLine::Complete(reply)) => {
                         self.buffer.advance(lf + 1);
                         return Some(Ok(reply));
                     }
-                    Some(Line::Head(head)) => {
+                    Some(ReplyLine::Header(header)) => {
                         self.buffer.advance(lf + 1);
-                        self.head = Some(head);
-                        head
+                        self.header = Some(header);
+                        header
                     }
                 }
             }
         };
-        let whole = head.body_bytes.saturating_add(2);
-        if self.buffer.len() < whole {
+        let total_bytes = header.body_bytes.saturating_add(2);
+        if self.buffer.len() < total_bytes {
             return None;
         }
-        self.head = None;
-        if &self.buffer[head.body_bytes..whole] != b"\r\n" {
-            let found = Bytes::copy_from_slice(&self.buffer[head.body_bytes..whole]);
-            return Some(Err(BadReply { found }));
+        self.header = None;
+        if &self.buffer[header.body_bytes..total_bytes] != b"\r\n" {
+            let found = Bytes::copy_from_slice(&self.buffer[header.body_bytes..total_bytes]);
+            return Some(Err(ReplyError { found }));
         }
-        let body = self.take(head.body_bytes, 2);
-        Some(Ok(match head.kind {
-            Kind::Reserved(job) => Reply::Reserved { job, body },
-            Kind::Found(job) => Reply::Found { job, body },
-            Kind::Ok => Reply::Ok(body),
+        let body = self.take(header.body_bytes, 2);
+        Some(Ok(match header.kind {
+            BodyReplyKind::Reserved(job) => Reply::Reserved { job, body },
+            BodyReplyKind::Found(job) => Reply::Found { job, body },
+            BodyReplyKind::Ok => Reply::Ok(body),
         }))
     }
 
@@ -133,35 +133,35 @@ impl ReplyDecoder {
 }
 
 /// Reads one line, without its CRLF.
-fn parse(line: &[u8]) -> Option<Line> {
-    let (word, args) = match memchr::memchr(b' ', line) {
+fn parse(line: &[u8]) -> Option<ReplyLine> {
+    let (status, args) = match memchr::memchr(b' ', line) {
         Some(space) => (&line[..space], Some(&line[space..])),
         None => (line, None),
     };
     let number = || {
         let mut lexer = Lexer::new(args?);
         let value = lexer.u64()?;
-        lexer.end()?;
+        lexer.expect_end()?;
         Some(value)
     };
-    let job_head = |kind: fn(JobId) -> Kind| {
+    let job_header = |kind: fn(JobId) -> BodyReplyKind| {
         let mut lexer = Lexer::new(args?);
         let job = JobId(lexer.u64()?);
         let body_bytes = lexer.u32()? as usize;
-        lexer.end()?;
-        Some(Line::Head(Head {
+        lexer.expect_end()?;
+        Some(ReplyLine::Header(ReplyHeader {
             kind: kind(job),
             body_bytes,
         }))
     };
-    let reply = match (word, args.is_some()) {
+    let reply = match (status, args.is_some()) {
         (b"INSERTED", true) => Reply::Inserted(JobId(number()?)),
-        (b"RESERVED", true) => return job_head(Kind::Reserved),
-        (b"FOUND", true) => return job_head(Kind::Found),
+        (b"RESERVED", true) => return job_header(BodyReplyKind::Reserved),
+        (b"FOUND", true) => return job_header(BodyReplyKind::Found),
         (b"OK", true) => {
             let body_bytes = u32::try_from(number()?).ok()? as usize;
-            return Some(Line::Head(Head {
-                kind: Kind::Ok,
+            return Some(ReplyLine::Header(ReplyHeader {
+                kind: BodyReplyKind::Ok,
                 body_bytes,
             }));
         }
@@ -188,5 +188,5 @@ fn parse(line: &[u8]) -> Option<Line> {
         (b"JOB_TOO_BIG", false) => Reply::JobTooBig,
         _ => return None,
     };
-    Some(Line::Whole(reply))
+    Some(ReplyLine::Complete(reply))
 }

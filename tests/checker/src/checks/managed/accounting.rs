@@ -1,8 +1,8 @@
 //! M1, M3, M7 and M9: every message is accounted for, unaltered, and eventually processed.
 
 use super::{
-    blame, timing,
-    trace::{Life, Trace},
+    failures, timing,
+    trace::{MessageTrace, ScenarioTrace},
 };
 use crate::{
     Finding, Invariant,
@@ -11,22 +11,25 @@ use crate::{
 };
 
 /// A message exists once, and never again after it is done.
-pub(super) fn identity(trace: &Trace<'_>) -> Result<(), Finding> {
-    for (life, seen) in trace.deliveries() {
-        if seen.delivery.id != life.deliveries[0].delivery.id {
+pub(super) fn check_identity(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
+    for (message, observed) in trace.deliveries() {
+        if observed.delivery.id != message.deliveries[0].delivery.id {
             return trace.violation(
                 Invariant::M1,
-                seen.at,
+                observed.received_at,
                 "one send created two messages",
-                &[life],
+                &[message],
             );
         }
-        if life.done().is_some_and(|done| done < seen.delivery.from) {
+        if message
+            .done_at()
+            .is_some_and(|done| done < observed.delivery.from)
+        {
             return trace.violation(
                 Invariant::M1,
-                seen.at,
+                observed.received_at,
                 "a message was delivered after it was done",
-                &[life],
+                &[message],
             );
         }
     }
@@ -34,23 +37,24 @@ pub(super) fn identity(trace: &Trace<'_>) -> Result<(), Finding> {
 }
 
 /// What is wrong in a single response.
-pub(super) fn responses(trace: &Trace<'_>) -> Result<(), Finding> {
+pub(super) fn check_responses(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     let scenario = trace.scenario;
     // A put with an unknown outcome may arrive after the deletion.
-    let unknown = trace
+    let unknown_sends = trace
         .messages
         .iter()
-        .filter(|life| life.sent.is_none())
+        .filter(|message| message.acknowledged_at.is_none())
         .count() as u64;
-    for (at, event) in trace.events {
-        let (invariant, words) = match event {
+    for (time, event) in trace.events {
+        let (invariant, description) = match event {
             Event::Delivered(delivery) => {
-                let embedded = matches!(delivery.consumer, Consumer::Lease | Consumer::Batch);
+                let is_embedded_json =
+                    matches!(delivery.consumer, Consumer::Lease | Consumer::Batch);
                 let sent = scenario
                     .message_of(&delivery.body)
-                    .map(|message| scenario.body(message));
+                    .map(|number| scenario.body(number));
                 if sent.is_some_and(|sent| {
-                    sent == delivery.body || embedded && sent.trim() == delivery.body
+                    sent == delivery.body || is_embedded_json && sent.trim() == delivery.body
                 }) {
                     continue;
                 }
@@ -63,60 +67,67 @@ pub(super) fn responses(trace: &Trace<'_>) -> Result<(), Finding> {
                 Invariant::M4,
                 format!("{found} messages were moved into a queue that accepts {allowed}"),
             ),
-            Event::Deleted { left } if *left > unknown => (
+            Event::Deleted { left } if *left > unknown_sends => (
                 Invariant::M3,
                 format!("{left} messages outlived their queue"),
             ),
             Event::Unexpected { response } => (Invariant::M3, response.clone()),
             _ => continue,
         };
-        return trace.violation(invariant, *at, &words, &[]);
+        return trace.violation(invariant, *time, &description, &[]);
     }
     Ok(())
 }
 
 /// Every acknowledged message is still there or has a reason to be gone, and the counters agree.
-pub(super) fn audit(trace: &Trace<'_>) -> Result<(), Finding> {
-    for (at, it) in trace.counters() {
-        if it.sent + it.moved_in
-            != it.done + it.dropped + it.expired + it.deleted + it.moved_out + it.backlog
+pub(super) fn check_audit(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
+    for (time, totals) in trace.counters() {
+        if totals.sent + totals.moved_in
+            != totals.done
+                + totals.dropped
+                + totals.expired
+                + totals.deleted
+                + totals.moved_out
+                + totals.backlog
         {
             return trace.violation(
                 Invariant::M1,
-                at,
-                &format!("the counters do not add up: {it:?}"),
+                time,
+                &format!("the counters do not add up: {totals:?}"),
                 &[],
             );
         }
     }
-    let Some((at, counters, left)) = trace.audit() else {
+    let Some((time, counters, remaining)) = trace.audit() else {
         return Ok(());
     };
-    let is_gone = |life: &&Life<'_>| {
-        life.sent.is_some() && !left.contains(&life.number) && !life.did(Action::Ack, at)
+    let is_gone = |message: &&MessageTrace<'_>| {
+        message.acknowledged_at.is_some()
+            && !remaining.contains(&message.number)
+            && !message.has_action(Action::Ack, time)
     };
     let gone: Vec<_> = trace.messages.iter().filter(is_gone).collect();
-    for life in &gone {
+    for message in &gone {
         let purged = trace
-            .after(Operation::Purge)
-            .is_some_and(|purged| life.sending < purged);
+            .operation_completed_at(Operation::Purge)
+            .is_some_and(|purged| message.send_started_at < purged);
         let expired =
-            counters.expired > 0 && (!trace.strict || timing::may_expire(trace, life, at));
+            counters.expired > 0 && (!trace.strict || timing::may_expire(trace, message, time));
         let dropped = trace.scenario.exhausted == Exhausted::Drop
-            && (!trace.strict || blame::may_die(trace, life, &life.deliveries, at));
+            && (!trace.strict || failures::may_be_dead(trace, message, &message.deliveries, time));
         if !(purged || expired || dropped) {
             return trace.violation(
                 Invariant::M1,
-                at,
+                time,
                 &format!("a message is lost: {counters:?}"),
-                &[life],
+                &[message],
             );
         }
     }
     if gone.len() as u64 > counters.dropped + counters.expired + counters.deleted {
         return trace.violation(
             Invariant::M1,
-            at,
+            time,
             &format!("messages are gone uncounted: {counters:?}"),
             &gone,
         );
@@ -125,19 +136,24 @@ pub(super) fn audit(trace: &Trace<'_>) -> Result<(), Finding> {
 }
 
 /// Every scenario completes once the faults are over.
-pub(super) fn progress(trace: &Trace<'_>) -> Result<(), Finding> {
+pub(super) fn check_progress(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     let ended = trace.events.iter().any(|(_, event)| *event == Event::Ended);
-    let Some(liveness) = trace.run.liveness.as_ref().filter(|_| !ended) else {
+    let Some(drain_phase) = trace.run.drain_phase.as_ref().filter(|_| !ended) else {
         return Ok(());
     };
-    let open: Vec<_> = trace
+    let unfinished: Vec<_> = trace
         .messages
         .iter()
-        .filter(|life| !life.did(Action::Ack, Nanos::MAX))
+        .filter(|message| !message.has_action(Action::Ack, Nanos::MAX))
         .collect();
-    let words = format!(
+    let description = format!(
         "the scenario did not complete; its last event is {:?}",
         trace.events.last()
     );
-    trace.violation(Invariant::M9, liveness.ended, &words, &open)
+    trace.violation(
+        Invariant::M9,
+        drain_phase.ended_at,
+        &description,
+        &unfinished,
+    )
 }

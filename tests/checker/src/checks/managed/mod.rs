@@ -1,7 +1,7 @@
 //! M1 to M10: the rules of managed queues, checked scenario by scenario.
 
 mod accounting;
-mod blame;
+mod failures;
 mod history;
 mod order;
 mod retention;
@@ -10,40 +10,40 @@ mod trace;
 mod webhooks;
 
 use crate::{Coverage, Finding, Run};
-use trace::Trace;
+use trace::ScenarioTrace;
 
 pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     let mut findings = Vec::new();
     for trace in run
         .scenarios
         .values()
-        .filter_map(|events| Trace::new(run, events))
+        .filter_map(|events| ScenarioTrace::new(run, events))
     {
-        trace.cover(coverage);
+        trace.record_coverage(coverage);
         let mut results = vec![
-            accounting::identity(&trace),
-            accounting::responses(&trace),
-            accounting::audit(&trace),
-            accounting::progress(&trace),
-            timing::delays(&trace),
+            accounting::check_identity(&trace),
+            accounting::check_responses(&trace),
+            accounting::check_audit(&trace),
+            accounting::check_progress(&trace),
+            timing::check_delays(&trace),
         ];
         if trace.strict {
             results.extend([
-                blame::at_most(&trace, coverage),
-                blame::at_least(&trace, coverage),
+                failures::check_upper_bound(&trace, coverage),
+                failures::check_lower_bound(&trace, coverage),
                 history::check(&trace, coverage),
                 order::check(&trace, coverage),
-                timing::leases(&trace),
-                timing::retention(&trace),
-                webhooks::replaced(&trace),
-                webhooks::starved(&trace),
-                webhooks::url_changes(&trace, coverage),
+                timing::check_leases(&trace),
+                timing::check_retention(&trace),
+                webhooks::check_replaced_consumer(&trace),
+                webhooks::check_starvation(&trace),
+                webhooks::check_url_changes(&trace, coverage),
             ]);
         }
         if trace.level >= 4 {
             results.extend([
-                retention::not_delivered(&trace, coverage),
-                retention::discarded(&trace, coverage),
+                retention::check_no_late_delivery(&trace, coverage),
+                retention::check_discarded(&trace, coverage),
             ]);
         }
         findings.extend(results.into_iter().filter_map(Result::err));
@@ -51,6 +51,6 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     findings
 }
 
-fn count(coverage: &mut Coverage, what: &str, number: usize) {
-    *coverage.managed.entry(what.to_owned()).or_default() += number as u64;
+fn add_coverage(coverage: &mut Coverage, label: &str, number: usize) {
+    *coverage.managed.entry(label.to_owned()).or_default() += number as u64;
 }

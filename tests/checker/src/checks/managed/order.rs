@@ -1,8 +1,8 @@
 //! M4: a message of an ordered key is delivered only after those that arrived before it have left.
 
 use super::{
-    blame, count, timing,
-    trace::{Life, Seen, Trace},
+    add_coverage, failures, timing,
+    trace::{DeliveryTrace, MessageTrace, ScenarioTrace},
 };
 use crate::{
     Coverage, Finding, Invariant,
@@ -11,94 +11,120 @@ use crate::{
 };
 
 /// One stay of a message in the main queue. A redriven message has two.
-struct Stay<'a> {
-    life: &'a Life<'a>,
+struct QueueStay<'a> {
+    message: &'a MessageTrace<'a>,
     /// The earliest and the latest time of its arrival.
     arrival: (Nanos, Nanos),
     moved: bool,
     /// The deliveries that may belong to it.
-    deliveries: Vec<Seen<'a>>,
+    deliveries: Vec<DeliveryTrace<'a>>,
     /// The first delivery that certainly belongs to it, or to a later stay.
-    first: Option<Nanos>,
+    first_delivery: Option<Nanos>,
 }
 
-fn stays<'a>(trace: &Trace<'_>, life: &'a Life<'a>) -> Vec<Stay<'a>> {
-    let sent = Stay {
-        life,
-        arrival: (life.sending, life.sent.unwrap_or(Nanos::MAX)),
+fn stays<'a>(trace: &ScenarioTrace<'_>, message: &'a MessageTrace<'a>) -> Vec<QueueStay<'a>> {
+    let sent = QueueStay {
+        message,
+        arrival: (
+            message.send_started_at,
+            message.acknowledged_at.unwrap_or(Nanos::MAX),
+        ),
         moved: false,
-        deliveries: life.deliveries.clone(),
-        first: life.deliveries.first().map(|seen| seen.at),
+        deliveries: message.deliveries.clone(),
+        first_delivery: message
+            .deliveries
+            .first()
+            .map(|observed| observed.received_at),
     };
-    match (life.plan.route, trace.operated.zip(life.moved_after)) {
+    match (
+        message.plan.route,
+        trace.operation_interval.zip(message.attempts_before_move),
+    ) {
         (Route::Source, None) => Vec::new(),
-        (Route::Source, Some((arrival, _))) => vec![Stay {
+        (Route::Source, Some((arrival, _))) => vec![QueueStay {
             arrival,
             moved: true,
             ..sent
         }],
         (_, None) => vec![sent],
         (_, Some((arrival, attempts))) => {
-            let mut deliveries = life.deliveries.clone();
-            deliveries.retain(|seen| seen.at > arrival.0);
-            let certain = |seen: &&Seen<'_>| {
-                seen.delivery.attempt > Some(attempts) || seen.delivery.from > arrival.0
+            let mut deliveries = message.deliveries.clone();
+            deliveries.retain(|observed| observed.received_at > arrival.0);
+            let certain = |observed: &&DeliveryTrace<'_>| {
+                observed.delivery.attempt > Some(attempts) || observed.delivery.from > arrival.0
             };
-            let first = deliveries.iter().find(certain).map(|seen| seen.at);
+            let first_delivery = deliveries
+                .iter()
+                .find(certain)
+                .map(|observed| observed.received_at);
             vec![
                 sent,
-                Stay {
-                    life,
+                QueueStay {
+                    message,
                     arrival,
                     moved: true,
                     deliveries,
-                    first,
+                    first_delivery,
                 },
             ]
         }
     }
 }
 
-impl Stay<'_> {
+impl QueueStay<'_> {
     fn blocks(&self, other: &Self) -> bool {
         let earlier = match self.moved && other.moved {
-            true => self.life.sent.is_some_and(|sent| sent < other.life.sending),
+            true => self
+                .message
+                .acknowledged_at
+                .is_some_and(|sent| sent < other.message.send_started_at),
             false => self.arrival.1 < other.arrival.0,
         };
         // A delayed message does not block its key until it is due.
         earlier
-            && self.life.plan.delay_s == 0
-            && self.life.plan.key == other.life.plan.key
-            && self.life.number != other.life.number
+            && self.message.plan.delay_s == 0
+            && self.message.plan.key == other.message.plan.key
+            && self.message.number != other.message.number
     }
 
-    fn may_have_left(&self, trace: &Trace<'_>, by: Nanos) -> bool {
+    fn may_have_left(&self, trace: &ScenarioTrace<'_>, as_of: Nanos) -> bool {
         let removable = matches!(
             trace.scenario.operation,
             Some(Operation::Purge | Operation::Delete)
-        ) || timing::may_expire(trace, self.life, by);
-        self.life.did(Action::Ack, by)
-            || blame::may_die(trace, self.life, &self.deliveries, by)
-            || removable && self.deliveries.iter().all(|seen| seen.delivery.from < by)
+        ) || timing::may_expire(trace, self.message, as_of);
+        self.message.has_action(Action::Ack, as_of)
+            || failures::may_be_dead(trace, self.message, &self.deliveries, as_of)
+            || removable
+                && self
+                    .deliveries
+                    .iter()
+                    .all(|observed| observed.delivery.from < as_of)
     }
 }
 
-pub(super) fn check(trace: &Trace<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let keyed = trace
         .messages
         .iter()
-        .filter(|life| trace.scenario.ordered && life.plan.key.is_some());
-    let stays: Vec<_> = keyed.flat_map(|life| stays(trace, life)).collect();
+        .filter(|message| trace.scenario.ordered && message.plan.key.is_some());
+    let stays: Vec<_> = keyed.flat_map(|message| stays(trace, message)).collect();
     for later in &stays {
-        let Some(at) = later.first else { continue };
+        let Some(time) = later.first_delivery else {
+            continue;
+        };
         for earlier in stays.iter().filter(|earlier| earlier.blocks(later)) {
-            count(coverage, "ordered pairs checked", 1);
-            if !earlier.may_have_left(trace, at) {
-                let words = format!(
+            add_coverage(coverage, "ordered pairs checked", 1);
+            if !earlier.may_have_left(trace, time) {
+                let description = format!(
                     "message {} overtook message {}",
-                    later.life.number, earlier.life.number
+                    later.message.number, earlier.message.number
                 );
-                return trace.violation(Invariant::M4, at, &words, &[earlier.life, later.life]);
+                return trace.violation(
+                    Invariant::M4,
+                    time,
+                    &description,
+                    &[earlier.message, later.message],
+                );
             }
         }
     }

@@ -1,9 +1,9 @@
 //! The upper bound of M6: no message is delivered after its retention period, and each is discarded soon.
 
 use super::{
-    count,
+    add_coverage,
     timing::RESTORE,
-    trace::{Life, Trace},
+    trace::{MessageTrace, ScenarioTrace},
 };
 use crate::{
     Coverage, Finding, Invariant,
@@ -16,70 +16,85 @@ const LATENCY: Nanos = SECOND;
 /// The longest delivery, including one extension.
 const DELIVERY_MAX: Nanos = (2 * LONG_TIMEOUT_S as u64 + 2) * SECOND;
 /// The longest backoff of a message that a move takes along.
-const SOURCE_BACKOFF: Nanos = 2 * SECOND;
+const SOURCE_BACKOFF_MAX: Nanos = 2 * SECOND;
 
 /// The time by which a message has certainly expired, if that is known and no restore has postponed it until `by`.
-fn expiry(trace: &Trace<'_>, life: &Life<'_>, by: Nanos) -> Option<Nanos> {
+fn expiry(trace: &ScenarioTrace<'_>, message: &MessageTrace<'_>, as_of: Nanos) -> Option<Nanos> {
     // A schedule sends its message after the acknowledgement.
-    let sent = life.sent.filter(|_| life.plan.route != Route::Schedule)?;
-    let due = sent + u64::from(life.plan.delay_s) * SECOND;
+    let sent = message
+        .acknowledged_at
+        .filter(|_| message.plan.route != Route::Schedule)?;
+    let due = sent + u64::from(message.plan.delay_s) * SECOND;
     let start = match trace.scenario.operation {
         // The period starts again when a message enters the queue.
-        Some(Operation::Move | Operation::Redrive) => due.max(trace.operated?.1 + SOURCE_BACKOFF),
+        Some(Operation::Move | Operation::Redrive) => {
+            due.max(trace.operation_interval?.1 + SOURCE_BACKOFF_MAX)
+        }
         _ => due,
     };
     let retention = u64::from(trace.scenario.retention_s?) * SECOND;
     let end = start + retention + trace.run.header.bounds.late_ms * MILLI;
-    (!trace.run.had_fault(&[RESTORE], life.sending, by)).then_some(end)
+    (!trace
+        .run
+        .had_fault(&[RESTORE], message.send_started_at, as_of))
+    .then_some(end)
 }
 
-fn is_healthy(trace: &Trace<'_>, from: Nanos, to: Nanos) -> bool {
+fn is_healthy(trace: &ScenarioTrace<'_>, from: Nanos, to: Nanos) -> bool {
     let load = trace.run.header.managed;
-    load.is_some_and(|load| load.all_faults_known) && trace.run.is_quiet(from, to)
+    load.is_some_and(|load| load.all_faults_known) && trace.run.is_fault_free(from, to)
 }
 
-pub(super) fn not_delivered(trace: &Trace<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
-    for (life, seen) in trace.deliveries() {
-        let Some(expiry) = expiry(trace, life, seen.at) else {
+pub(super) fn check_no_late_delivery(
+    trace: &ScenarioTrace<'_>,
+    coverage: &mut Coverage,
+) -> Result<(), Finding> {
+    for (message, observed) in trace.deliveries() {
+        let Some(expiry) = expiry(trace, message, observed.received_at) else {
             continue;
         };
-        count(coverage, "deliveries checked against retention", 1);
-        let earliest = seen.at.saturating_sub(LATENCY);
-        let granted = match is_healthy(trace, earliest, seen.at) {
-            true => earliest.max(seen.delivery.from),
-            false => seen.delivery.from,
+        add_coverage(coverage, "deliveries checked against retention", 1);
+        let earliest = observed.received_at.saturating_sub(LATENCY);
+        let granted = match is_healthy(trace, earliest, observed.received_at) {
+            true => earliest.max(observed.delivery.from),
+            false => observed.delivery.from,
         };
         if granted > expiry {
-            let words = "a message was delivered after its retention period";
-            return trace.violation(Invariant::M6, seen.at, words, &[life]);
+            let description = "a message was delivered after its retention period";
+            return trace.violation(Invariant::M6, observed.received_at, description, &[message]);
         }
     }
     Ok(())
 }
 
-pub(super) fn discarded(trace: &Trace<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
-    for (at, counters) in trace.counters() {
-        let read = at.saturating_sub(LATENCY);
+pub(super) fn check_discarded(
+    trace: &ScenarioTrace<'_>,
+    coverage: &mut Coverage,
+) -> Result<(), Finding> {
+    for (time, counters) in trace.counters() {
+        let read_at = time.saturating_sub(LATENCY);
         // A fault can leave a delivery that no consumer has seen.
-        if !is_healthy(trace, read.saturating_sub(DELIVERY_MAX), at) {
+        if !is_healthy(trace, read_at.saturating_sub(DELIVERY_MAX), time) {
             continue;
         }
-        let is_overdue = |life: &&Life<'_>| {
-            let is_over = life.deliveries.iter().all(|seen| {
-                let end = seen.confirmed.unwrap_or(seen.at + DELIVERY_MAX);
-                end < read
+        let is_overdue = |message: &&MessageTrace<'_>| {
+            let deliveries_ended = message.deliveries.iter().all(|observed| {
+                let end = observed
+                    .confirmed_at
+                    .unwrap_or(observed.received_at + DELIVERY_MAX);
+                end < read_at
             });
-            is_over && expiry(trace, life, at).is_some_and(|expiry| expiry < read)
+            deliveries_ended && expiry(trace, message, time).is_some_and(|expiry| expiry < read_at)
         };
         let overdue: Vec<_> = trace.messages.iter().filter(is_overdue).collect();
-        count(coverage, "messages that had to be discarded", overdue.len());
+        add_coverage(coverage, "messages that had to be discarded", overdue.len());
         let allowed = (trace.messages.len() - overdue.len()) as u64;
         if !overdue.is_empty() && counters.backlog > allowed {
-            let words = format!(
+            let description = format!(
                 "the queue has {} messages; only {allowed} are within their retention period or in flight",
                 counters.backlog
             );
-            return trace.violation(Invariant::M6, at, &words, &overdue);
+            return trace.violation(Invariant::M6, time, &description, &overdue);
         }
     }
     Ok(())

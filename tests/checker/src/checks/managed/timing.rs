@@ -1,6 +1,6 @@
 //! M6: delays, leases and retention never end early.
 
-use super::trace::{Life, Trace};
+use super::trace::{MessageTrace, ScenarioTrace};
 use crate::{
     Finding, Invariant,
     history::{Nanos, SECOND},
@@ -10,28 +10,34 @@ use crate::{
 /// The fault number of a restore, which ends all deliveries.
 pub(super) const RESTORE: u32 = 47;
 
-fn due(life: &Life<'_>) -> Nanos {
-    life.sending + u64::from(life.plan.delay_s) * SECOND
+fn earliest_due(message: &MessageTrace<'_>) -> Nanos {
+    message.send_started_at + u64::from(message.plan.delay_s) * SECOND
 }
 
-pub(super) fn may_expire(trace: &Trace<'_>, life: &Life<'_>, by: Nanos) -> bool {
+pub(super) fn may_expire(
+    trace: &ScenarioTrace<'_>,
+    message: &MessageTrace<'_>,
+    as_of: Nanos,
+) -> bool {
     let retention = trace.scenario.retention_s;
-    retention.is_some_and(|seconds| due(life) + u64::from(seconds) * SECOND <= by + trace.early())
+    retention.is_some_and(|seconds| {
+        earliest_due(message) + u64::from(seconds) * SECOND <= as_of + trace.early_tolerance()
+    })
 }
 
-pub(super) fn delays(trace: &Trace<'_>) -> Result<(), Finding> {
-    for (life, seen) in trace.deliveries() {
-        let invariant = match life.plan.route {
+pub(super) fn check_delays(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
+    for (message, observed) in trace.deliveries() {
+        let invariant = match message.plan.route {
             Route::Source if !trace.strict => continue,
             Route::Source => Invariant::M4,
             _ => Invariant::M6,
         };
-        if seen.at + trace.early() < due(life) {
+        if observed.received_at + trace.early_tolerance() < earliest_due(message) {
             return trace.violation(
                 invariant,
-                seen.at,
+                observed.received_at,
                 "a message was delivered before it was due",
-                &[life],
+                &[message],
             );
         }
     }
@@ -39,33 +45,39 @@ pub(super) fn delays(trace: &Trace<'_>) -> Result<(), Finding> {
 }
 
 /// Nobody else receives a leased message, even if the granting node dies.
-pub(super) fn leases(trace: &Trace<'_>) -> Result<(), Finding> {
-    for (life, lease) in trace
+pub(super) fn check_leases(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
+    for (message, lease) in trace
         .deliveries()
-        .filter(|(_, seen)| seen.delivery.consumer == Consumer::Lease)
+        .filter(|(_, observed)| observed.delivery.consumer == Consumer::Lease)
     {
         let from = lease.delivery.from;
-        let raised = life.plan.route != Route::Put
-            && trace.after(Operation::Settings).is_some_and(|at| at < from);
-        let seconds =
-            lease
-                .delivery
-                .timeout_s
-                .unwrap_or(if raised { LONG_TIMEOUT_S } else { TIMEOUT_S });
-        let deadline = lease.extended.unwrap_or(from) + u64::from(seconds) * SECOND - trace.early();
+        let timeout_raised = message.plan.route != Route::Put
+            && trace
+                .operation_completed_at(Operation::Settings)
+                .is_some_and(|time| time < from);
+        let seconds = lease.delivery.timeout_s.unwrap_or(if timeout_raised {
+            LONG_TIMEOUT_S
+        } else {
+            TIMEOUT_S
+        });
+        let deadline = lease.extended_at.unwrap_or(from) + u64::from(seconds) * SECOND
+            - trace.early_tolerance();
         let settled = lease
-            .handled
+            .action
             .filter(|(_, action)| *action != Action::Abandon);
-        let until = settled.map_or(deadline, |(at, _)| at.min(deadline));
-        for other in &life.deliveries {
-            let later =
-                other.delivery.attempt > lease.delivery.attempt || other.delivery.from > lease.at;
-            if later && other.at < until && !trace.run.had_fault(&[RESTORE], from, other.at) {
+        let until = settled.map_or(deadline, |(time, _)| time.min(deadline));
+        for other in &message.deliveries {
+            let later = other.delivery.attempt > lease.delivery.attempt
+                || other.delivery.from > lease.received_at;
+            if later
+                && other.received_at < until
+                && !trace.run.had_fault(&[RESTORE], from, other.received_at)
+            {
                 return trace.violation(
                     Invariant::M6,
-                    other.at,
+                    other.received_at,
                     &format!("a lease of {seconds} s ended early"),
-                    &[life],
+                    &[message],
                 );
             }
         }
@@ -73,19 +85,19 @@ pub(super) fn leases(trace: &Trace<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
-pub(super) fn retention(trace: &Trace<'_>) -> Result<(), Finding> {
-    for (at, counters) in trace.counters() {
-        let old = trace
+pub(super) fn check_retention(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
+    for (time, counters) in trace.counters() {
+        let old_enough = trace
             .messages
             .iter()
-            .filter(|life| life.done().is_none() && may_expire(trace, life, at))
+            .filter(|message| message.done_at().is_none() && may_expire(trace, message, time))
             .count();
-        if counters.expired > old as u64 {
-            let words = format!(
-                "{} messages expired; only {old} were old enough",
+        if counters.expired > old_enough as u64 {
+            let description = format!(
+                "{} messages expired; only {old_enough} were old enough",
                 counters.expired
             );
-            return trace.violation(Invariant::M6, at, &words, &[]);
+            return trace.violation(Invariant::M6, time, &description, &[]);
         }
     }
     Ok(())

@@ -1,20 +1,19 @@
 //! The events of one scenario, indexed by message.
 
-use super::count;
+use super::add_coverage;
 use crate::{
-    Coverage, Finding, Invariant, Run,
+    Coverage, Finding, Invariant, Run, display,
     history::{
         MILLI, Nanos,
         managed::{Counters, Delivery, Event},
     },
-    slice,
     workload::scenario::{Action, Consumer, Message, Operation, Route, Scenario},
 };
 
 /// The feature level from which all rules apply.
-const STRICT_FROM: u32 = 3;
+const STRICT_LEVEL_MIN: u32 = 3;
 
-pub(super) struct Trace<'a> {
+pub(super) struct ScenarioTrace<'a> {
     pub(super) run: &'a Run,
     pub(super) events: &'a [(Nanos, Event)],
     pub(super) scenario: &'a Scenario,
@@ -22,55 +21,57 @@ pub(super) struct Trace<'a> {
     /// The feature level at which the scenario began.
     pub(super) level: u32,
     /// The messages whose sending began.
-    pub(super) messages: Vec<Life<'a>>,
+    pub(super) messages: Vec<MessageTrace<'a>>,
     /// When the operation began and when it was acknowledged.
-    pub(super) operated: Option<(Nanos, Nanos)>,
+    pub(super) operation_interval: Option<(Nanos, Nanos)>,
 }
 
 /// What clients saw of one message.
-pub(super) struct Life<'a> {
+pub(super) struct MessageTrace<'a> {
     pub(super) number: usize,
     pub(super) plan: &'a Message,
-    pub(super) sending: Nanos,
-    pub(super) sent: Option<Nanos>,
-    pub(super) deliveries: Vec<Seen<'a>>,
+    pub(super) send_started_at: Nanos,
+    pub(super) acknowledged_at: Option<Nanos>,
+    pub(super) deliveries: Vec<DeliveryTrace<'a>>,
     /// Its attempts before the operation moved it into the main queue.
-    pub(super) moved_after: Option<u32>,
+    pub(super) attempts_before_move: Option<u32>,
 }
 
 /// One delivery and its outcome.
 #[derive(Clone, Debug)]
-pub(super) struct Seen<'a> {
-    pub(super) at: Nanos,
+pub(super) struct DeliveryTrace<'a> {
+    pub(super) received_at: Nanos,
     pub(super) delivery: &'a Delivery,
-    pub(super) extended: Option<Nanos>,
-    pub(super) handled: Option<(Nanos, Action)>,
-    pub(super) confirmed: Option<Nanos>,
+    pub(super) extended_at: Option<Nanos>,
+    pub(super) action: Option<(Nanos, Action)>,
+    pub(super) confirmed_at: Option<Nanos>,
 }
 
-impl Seen<'_> {
-    pub(super) fn did(&self, action: Action, by: Nanos) -> bool {
-        self.handled
-            .is_some_and(|(at, did)| did == action && at <= by)
+impl DeliveryTrace<'_> {
+    pub(super) fn has_action(&self, action: Action, as_of: Nanos) -> bool {
+        self.action
+            .is_some_and(|(time, taken)| taken == action && time <= as_of)
     }
 }
 
-impl Life<'_> {
-    pub(super) fn did(&self, action: Action, by: Nanos) -> bool {
-        self.deliveries.iter().any(|seen| seen.did(action, by))
+impl MessageTrace<'_> {
+    pub(super) fn has_action(&self, action: Action, as_of: Nanos) -> bool {
+        self.deliveries
+            .iter()
+            .any(|observed| observed.has_action(action, as_of))
     }
 
     /// When the cluster first confirmed that it is done.
-    pub(super) fn done(&self) -> Option<Nanos> {
+    pub(super) fn done_at(&self) -> Option<Nanos> {
         let acks = self
             .deliveries
             .iter()
-            .filter(|seen| seen.did(Action::Ack, Nanos::MAX));
-        acks.filter_map(|seen| seen.confirmed).min()
+            .filter(|observed| observed.has_action(Action::Ack, Nanos::MAX));
+        acks.filter_map(|observed| observed.confirmed_at).min()
     }
 }
 
-impl<'a> Trace<'a> {
+impl<'a> ScenarioTrace<'a> {
     pub(super) fn new(run: &'a Run, events: &'a [(Nanos, Event)]) -> Option<Self> {
         let (_, Event::Began { scenario, level }) = events.first()? else {
             return None;
@@ -79,83 +80,92 @@ impl<'a> Trace<'a> {
             run,
             events,
             scenario,
-            strict: *level >= STRICT_FROM,
+            strict: *level >= STRICT_LEVEL_MIN,
             level: *level,
             messages: Vec::new(),
-            operated: None,
+            operation_interval: None,
         };
         let mut deliveries = Vec::new();
-        for &(at, ref event) in events {
+        for &(time, ref event) in events {
             match *event {
-                Event::Sending { message } => trace.messages.push(Life {
-                    number: message,
-                    plan: scenario.messages.get(message)?,
-                    sending: at,
-                    sent: None,
+                Event::Sending { message: number } => trace.messages.push(MessageTrace {
+                    number,
+                    plan: scenario.messages.get(number)?,
+                    send_started_at: time,
+                    acknowledged_at: None,
                     deliveries: Vec::new(),
-                    moved_after: None,
+                    attempts_before_move: None,
                 }),
-                Event::Sent { message } => trace.messages.get_mut(message)?.sent = Some(at),
-                Event::Delivered(ref delivery) => deliveries.push(Seen {
-                    at,
+                Event::Sent { message: number } => {
+                    trace.messages.get_mut(number)?.acknowledged_at = Some(time)
+                }
+                Event::Delivered(ref delivery) => deliveries.push(DeliveryTrace {
+                    received_at: time,
                     delivery,
-                    extended: None,
-                    handled: None,
-                    confirmed: None,
+                    extended_at: None,
+                    action: None,
+                    confirmed_at: None,
                 }),
                 Event::Extended { delivery, from } => {
-                    deliveries.get_mut(delivery)?.extended = Some(from)
+                    deliveries.get_mut(delivery)?.extended_at = Some(from)
                 }
                 Event::Handled { delivery, action } => {
-                    deliveries.get_mut(delivery)?.handled = Some((at, action))
+                    deliveries.get_mut(delivery)?.action = Some((time, action))
                 }
-                Event::Confirmed { delivery } => deliveries.get_mut(delivery)?.confirmed = Some(at),
+                Event::Confirmed { delivery } => {
+                    deliveries.get_mut(delivery)?.confirmed_at = Some(time)
+                }
                 Event::Operated { from, ref moved } => {
-                    trace.operated = Some((from, at));
-                    for (message, attempts) in moved {
-                        trace.messages.get_mut(*message)?.moved_after = Some(*attempts);
+                    trace.operation_interval = Some((from, time));
+                    for (number, attempts) in moved {
+                        trace.messages.get_mut(*number)?.attempts_before_move = Some(*attempts);
                     }
                 }
                 _ => {}
             }
         }
-        for seen in deliveries {
-            let message = scenario.message_of(&seen.delivery.body);
-            if let Some(life) = message.and_then(|message| trace.messages.get_mut(message)) {
-                life.deliveries.push(seen);
+        for observed in deliveries {
+            let number = scenario.message_of(&observed.delivery.body);
+            if let Some(message) = number.and_then(|number| trace.messages.get_mut(number)) {
+                message.deliveries.push(observed);
             }
         }
         Some(trace)
     }
 
-    pub(super) fn deliveries(&self) -> impl Iterator<Item = (&Life<'a>, &Seen<'a>)> {
-        self.messages
-            .iter()
-            .flat_map(|life| life.deliveries.iter().map(move |seen| (life, seen)))
+    pub(super) fn deliveries(
+        &self,
+    ) -> impl Iterator<Item = (&MessageTrace<'a>, &DeliveryTrace<'a>)> {
+        self.messages.iter().flat_map(|message| {
+            message
+                .deliveries
+                .iter()
+                .map(move |observed| (message, observed))
+        })
     }
 
     pub(super) fn counters(&self) -> impl Iterator<Item = (Nanos, &Counters)> {
-        self.events.iter().filter_map(|(at, event)| match event {
-            Event::Counted(counters) | Event::Audited { counters, .. } => Some((*at, counters)),
+        self.events.iter().filter_map(|(time, event)| match event {
+            Event::Counted(counters) | Event::Audited { counters, .. } => Some((*time, counters)),
             _ => None,
         })
     }
 
     pub(super) fn audit(&self) -> Option<(Nanos, &Counters, &[usize])> {
-        self.events.iter().find_map(|(at, event)| match event {
-            Event::Audited { counters, left } => Some((*at, counters, &left[..])),
+        self.events.iter().find_map(|(time, event)| match event {
+            Event::Audited { counters, left } => Some((*time, counters, &left[..])),
             _ => None,
         })
     }
 
     /// When this operation was acknowledged, if it is the scenario's.
-    pub(super) fn after(&self, operation: Operation) -> Option<Nanos> {
-        let (_, at) = self.operated?;
-        (self.scenario.operation == Some(operation)).then_some(at)
+    pub(super) fn operation_completed_at(&self, operation: Operation) -> Option<Nanos> {
+        let (_, time) = self.operation_interval?;
+        (self.scenario.operation == Some(operation)).then_some(time)
     }
 
     /// How much too early a deadline may fire.
-    pub(super) fn early(&self) -> Nanos {
+    pub(super) fn early_tolerance(&self) -> Nanos {
         self.run.header.bounds.early_ms * MILLI
     }
 
@@ -163,85 +173,94 @@ impl<'a> Trace<'a> {
     pub(super) fn violation(
         &self,
         invariant: Invariant,
-        at: Nanos,
-        words: &str,
-        messages: &[&Life<'_>],
+        time: Nanos,
+        description: &str,
+        messages: &[&MessageTrace<'_>],
     ) -> Result<(), Finding> {
-        let moment = |t| slice::moment(self.run, t);
+        let format_time = |t| display::format_time(self.run, t);
         let settings = Scenario {
             messages: Vec::new(),
             ..self.scenario.clone()
         };
         let mut lines = vec![format!("{settings:?}")];
-        lines.extend(
-            self.operated
-                .map(|(from, to)| format!("{} to {}: the operation", moment(from), moment(to))),
-        );
-        for life in messages {
+        lines.extend(self.operation_interval.map(|(from, to)| {
+            format!(
+                "{} to {}: the operation",
+                format_time(from),
+                format_time(to)
+            )
+        }));
+        for message in messages {
             lines.push(format!(
                 "{} message {}: {:?}",
-                moment(life.sending),
-                life.number,
-                life.plan
+                format_time(message.send_started_at),
+                message.number,
+                message.plan
             ));
-            for seen in &life.deliveries {
+            for observed in &message.deliveries {
                 let Delivery {
                     consumer,
                     node,
                     attempt,
                     failures,
                     ..
-                } = seen.delivery;
-                let handled = seen
-                    .handled
-                    .map(|(at, action)| format!(", {action:?} at {}", moment(at)));
-                let confirmed = seen
-                    .confirmed
-                    .map(|at| format!(", confirmed at {}", moment(at)));
+                } = observed.delivery;
+                let handled = observed
+                    .action
+                    .map(|(time, action)| format!(", {action:?} at {}", format_time(time)));
+                let confirmed = observed
+                    .confirmed_at
+                    .map(|time| format!(", confirmed at {}", format_time(time)));
                 lines.push(format!(
                     "  {} to {consumer:?} by {}, attempt {attempt:?}, failures {failures:?}{}{}",
-                    moment(seen.at),
+                    format_time(observed.received_at),
                     node.as_deref().unwrap_or("any node"),
                     handled.unwrap_or_default(),
                     confirmed.unwrap_or_default(),
                 ));
             }
         }
-        let words = format!("queue {}: {words}", self.scenario.queue);
-        Err(Finding::new(self.run, invariant, at, words, lines))
+        let description = format!("queue {}: {description}", self.scenario.queue);
+        Err(Finding::new(self.run, invariant, time, description, lines))
     }
 
-    pub(super) fn cover(&self, coverage: &mut Coverage) {
-        count(coverage, "queues", 1);
-        count(
+    pub(super) fn record_coverage(&self, coverage: &mut Coverage) {
+        add_coverage(coverage, "queues", 1);
+        add_coverage(
             coverage,
             "queues created below feature level 3",
             (!self.strict).into(),
         );
-        for life in self.messages.iter().filter(|life| life.sent.is_some()) {
-            count(coverage, "messages acknowledged", 1);
-            let imported = matches!(life.plan.route, Route::Import | Route::ImportDead);
-            count(coverage, "messages imported", imported.into());
-            count(
+        for message in self
+            .messages
+            .iter()
+            .filter(|message| message.acknowledged_at.is_some())
+        {
+            add_coverage(coverage, "messages acknowledged", 1);
+            let imported = matches!(message.plan.route, Route::Import | Route::ImportDead);
+            add_coverage(coverage, "messages imported", imported.into());
+            add_coverage(
                 coverage,
                 "messages scheduled",
-                (life.plan.route == Route::Schedule).into(),
+                (message.plan.route == Route::Schedule).into(),
             );
         }
-        for (_, seen) in self.deliveries() {
-            let what = match seen.delivery.consumer {
+        for (_, observed) in self.deliveries() {
+            let label = match observed.delivery.consumer {
                 Consumer::Beanstalk => "deliveries to beanstalkd workers",
                 Consumer::Lease => "deliveries with a lease",
                 Consumer::Batch => "deliveries to batch workers",
-                _ if seen.did(Action::Unavailable, Nanos::MAX) => {
+                _ if observed.has_action(Action::Unavailable, Nanos::MAX) => {
                     "deliveries to webhooks during an outage"
                 }
-                _ if seen.did(Action::Throttle, Nanos::MAX) => "deliveries to overloaded webhooks",
+                _ if observed.has_action(Action::Throttle, Nanos::MAX) => {
+                    "deliveries to overloaded webhooks"
+                }
                 _ => "deliveries to webhooks",
             };
-            count(coverage, what, 1);
+            add_coverage(coverage, label, 1);
         }
-        let what = match self.operated.and(self.scenario.operation) {
+        let label = match self.operation_interval.and(self.scenario.operation) {
             Some(Operation::Move) => "operator moves",
             Some(Operation::Redrive) => "operator redrives",
             Some(Operation::Purge) => "operator purges",
@@ -250,6 +269,6 @@ impl<'a> Trace<'a> {
             Some(Operation::Replace(_)) => "operator changes of consumers",
             None => return,
         };
-        count(coverage, what, 1);
+        add_coverage(coverage, label, 1);
     }
 }

@@ -1,6 +1,6 @@
 //! M5: consumer changes and the circuit breaker. The cost of an outage is checked in `blame`.
 
-use super::{count, trace::Trace};
+use super::{add_coverage, trace::ScenarioTrace};
 use crate::{
     Coverage, Finding, Invariant,
     history::{SECOND, managed::Event},
@@ -8,21 +8,24 @@ use crate::{
 };
 
 /// The minute that the breaker may take, plus the time for a message's delay and for the backlog before it.
-const TRIED_WITHIN: u64 = 80 * SECOND;
+const FIRST_ATTEMPT_DELAY_MAX: u64 = 80 * SECOND;
 
-pub(super) fn replaced(trace: &Trace<'_>) -> Result<(), Finding> {
-    let (Some(Operation::Replace(new)), Some((_, at))) = (trace.scenario.operation, trace.operated)
+pub(super) fn check_replaced_consumer(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
+    let (Some(Operation::Replace(new_consumer)), Some((_, time))) =
+        (trace.scenario.operation, trace.operation_interval)
     else {
         return Ok(());
     };
-    for (life, seen) in trace.deliveries() {
+    for (message, observed) in trace.deliveries() {
         // beanstalkd workers may reserve from any queue.
-        if life.sending > at && ![new, Consumer::Beanstalk].contains(&seen.delivery.consumer) {
+        if message.send_started_at > time
+            && ![new_consumer, Consumer::Beanstalk].contains(&observed.delivery.consumer)
+        {
             return trace.violation(
                 Invariant::M5,
-                seen.at,
+                observed.received_at,
                 "a new message went to the old consumer",
-                &[life],
+                &[message],
             );
         }
     }
@@ -30,17 +33,20 @@ pub(super) fn replaced(trace: &Trace<'_>) -> Result<(), Finding> {
 }
 
 /// A change to a schedule's URL and body takes effect as a whole or not at all.
-pub(super) fn url_changes(trace: &Trace<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
+pub(super) fn check_url_changes(
+    trace: &ScenarioTrace<'_>,
+    coverage: &mut Coverage,
+) -> Result<(), Finding> {
     // An unacknowledged change may take effect at any later time, but only once.
     let (mut current, mut uncertain) = (0, Vec::new());
-    for &(at, ref event) in trace.events {
+    for &(time, ref event) in trace.events {
         match *event {
             Event::UrlChanged {
                 change,
                 acknowledged,
             } => {
-                count(coverage, "URL changes of schedules", 1);
-                count(
+                add_coverage(coverage, "URL changes of schedules", 1);
+                add_coverage(
                     coverage,
                     "URL changes of schedules, unacknowledged",
                     (!acknowledged).into(),
@@ -56,11 +62,11 @@ pub(super) fn url_changes(trace: &Trace<'_>, coverage: &mut Coverage) -> Result<
                 if ![body, url, stored].into_iter().all(is_possible)
                     || (url != body && stored == body)
                 {
-                    let words = format!(
+                    let description = format!(
                         "after change {current} of its schedule, a run delivered body {body} to URL {url}, and the \
                          schedule has body {stored}"
                     );
-                    return trace.violation(Invariant::M5, at, &words, &[]);
+                    return trace.violation(Invariant::M5, time, &description, &[]);
                 }
             }
             _ => {}
@@ -69,28 +75,34 @@ pub(super) fn url_changes(trace: &Trace<'_>, coverage: &mut Coverage) -> Result<
     Ok(())
 }
 
-pub(super) fn starved(trace: &Trace<'_>) -> Result<(), Finding> {
+pub(super) fn check_starvation(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     let scenario = trace.scenario;
     if scenario.consumers != [Consumer::Webhook] || scenario.outage.is_some() {
         return Ok(());
     }
-    for life in &trace.messages {
-        let (Some(sent), Some(first)) = (life.sent, life.deliveries.first()) else {
+    for message in &trace.messages {
+        let (Some(sent), Some(first)) = (message.acknowledged_at, message.deliveries.first())
+        else {
             continue;
         };
         let same_key = trace
             .deliveries()
-            .filter(|(other, _)| life.plan.key.is_some() && other.plan.key == life.plan.key);
-        let free = same_key
-            .map(|(_, seen)| seen.at)
-            .filter(|at| *at < first.at)
+            .filter(|(other, _)| message.plan.key.is_some() && other.plan.key == message.plan.key);
+        let unblocked_at = same_key
+            .map(|(_, observed)| observed.received_at)
+            .filter(|time| *time < first.received_at)
             .fold(sent, u64::max);
-        if first.at > free + TRIED_WITHIN && trace.run.is_quiet(first.at - TRIED_WITHIN, first.at) {
+        if first.received_at > unblocked_at + FIRST_ATTEMPT_DELAY_MAX
+            && trace.run.is_fault_free(
+                first.received_at - FIRST_ATTEMPT_DELAY_MAX,
+                first.received_at,
+            )
+        {
             return trace.violation(
                 Invariant::M5,
-                first.at,
+                first.received_at,
                 "an untried message waited for more than a minute",
-                &[life],
+                &[message],
             );
         }
     }

@@ -21,39 +21,39 @@ use trellis_checker::{
 };
 
 use super::{
-    Place, Shared,
+    Environment, RunContext,
     history::Observation,
     http::{Request, Response},
 };
 
 /// How long one node may take to respond before the next is tried.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause before another node is tried.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) struct Context<P> {
-    pub(super) shared: Arc<Shared<P>>,
+pub(super) struct ScenarioContext<P> {
+    pub(super) shared: Arc<RunContext<P>>,
     pub(super) number: u32,
     pub(super) scenario: Scenario,
     pub(super) level: u32,
     /// The operator has replaced the initial consumers.
-    pub(super) replaced: AtomicBool,
+    pub(super) consumers_replaced: AtomicBool,
     nodes: usize,
-    turn: AtomicUsize,
+    node_cursor: AtomicUsize,
     deliveries: Mutex<Vec<Observation>>,
 }
 
 /// A delivery and what the scenario wants done with it.
-pub(super) struct Task {
+pub(super) struct DeliveryPlan {
     pub(super) delivery: usize,
     pub(super) action: Action,
-    pub(super) work: Duration,
+    pub(super) work_time: Duration,
     pub(super) slow: bool,
 }
 
-impl<P: Place> Context<P> {
-    pub(super) fn begin(
-        shared: Arc<Shared<P>>,
+impl<P: Environment> ScenarioContext<P> {
+    pub(super) fn start(
+        shared: Arc<RunContext<P>>,
         number: u32,
         scenario: Scenario,
         level: u32,
@@ -69,8 +69,8 @@ impl<P: Place> Context<P> {
             scenario,
             level,
             nodes,
-            replaced: AtomicBool::new(false),
-            turn: AtomicUsize::new(number as usize),
+            consumers_replaced: AtomicBool::new(false),
+            node_cursor: AtomicUsize::new(number as usize),
             deliveries: Mutex::default(),
         });
         context.record(began);
@@ -91,7 +91,7 @@ impl<P: Place> Context<P> {
     }
 
     pub(super) fn next_node(&self) -> usize {
-        self.turn.fetch_add(1, Ordering::Relaxed) % self.nodes
+        self.node_cursor.fetch_add(1, Ordering::Relaxed) % self.nodes
     }
 
     fn deliveries(&self) -> MutexGuard<'_, Vec<Observation>> {
@@ -101,10 +101,10 @@ impl<P: Place> Context<P> {
     }
 
     /// The messages that were delivered at least once.
-    pub(super) fn tried(&self) -> BTreeSet<usize> {
+    pub(super) fn delivered_messages(&self) -> BTreeSet<usize> {
         self.deliveries()
             .iter()
-            .filter_map(|it| it.message)
+            .filter_map(|observation| observation.message)
             .collect()
     }
 
@@ -122,7 +122,7 @@ impl<P: Place> Context<P> {
         }
     }
 
-    pub(super) fn delivered(&self, delivery: Delivery) -> Task {
+    pub(super) fn on_delivered(&self, delivery: Delivery) -> DeliveryPlan {
         let message = self.scenario.message_of(&delivery.body);
         // Recorded under the lock, because the order of the records numbers the deliveries.
         let mut deliveries = self.deliveries();
@@ -140,46 +140,46 @@ impl<P: Place> Context<P> {
         let plan = message
             .map(|message| self.scenario.messages[message].clone())
             .unwrap_or_default();
-        Task {
+        DeliveryPlan {
             delivery: deliveries.len() - 1,
             action: match plan.poison {
                 true => Action::Fail,
                 false => plan.script.get(earlier).copied().unwrap_or(Action::Ack),
             },
-            work: Duration::from_millis(plan.work_ms),
+            work_time: Duration::from_millis(plan.work_ms),
             slow: plan.slow && earlier == 0,
         }
     }
 
-    pub(super) fn handled(&self, task: &Task, action: Action) {
-        self.deliveries()[task.delivery].action = Some(action);
+    pub(super) fn on_handled(&self, plan: &DeliveryPlan, action: Action) {
+        self.deliveries()[plan.delivery].action = Some(action);
         self.record(Event::Handled {
-            delivery: task.delivery,
+            delivery: plan.delivery,
             action,
         });
     }
 
-    pub(super) fn confirmed(&self, task: &Task) {
-        self.deliveries()[task.delivery].is_confirmed = true;
+    pub(super) fn on_confirmed(&self, plan: &DeliveryPlan) {
+        self.deliveries()[plan.delivery].is_confirmed = true;
         self.record(Event::Confirmed {
-            delivery: task.delivery,
+            delivery: plan.delivery,
         });
     }
 
     /// Sends a request that must not be repeated. `None` means that the outcome is unknown.
-    pub(super) async fn once(&self, request: &Request) -> Option<Response> {
-        self.once_from(request, &mut self.next_node(), PATIENCE)
+    pub(super) async fn send_once(&self, request: &Request) -> Option<Response> {
+        self.send_once_from(request, &mut self.next_node(), REQUEST_TIMEOUT)
             .await
     }
 
-    async fn once_from(
+    async fn send_once_from(
         &self,
         request: &Request,
         node: &mut usize,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Option<Response> {
         loop {
-            let result = timeout(patience, request.send(&self.shared.place, *node)).await;
+            let result = timeout(time_limit, request.send(&self.shared.environment, *node)).await;
             *node = (*node + 1) % self.nodes;
             match result {
                 Ok(Ok((response, _))) if response.status < 500 => return Some(response),
@@ -192,43 +192,51 @@ impl<P: Place> Context<P> {
     }
 
     /// Tries one node after the other, beginning with `node`, until one gives a definite response.
-    pub(super) async fn repeat_from(
+    pub(super) async fn send_retrying_from(
         &self,
         request: &Request,
         mut node: usize,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Response {
-        let mut repeated = false;
+        let mut retried = false;
         loop {
-            match self.once_from(request, &mut node, patience).await {
+            match self.send_once_from(request, &mut node, time_limit).await {
                 // Memory is short for a while. With the same key, only the refused part of a batch is tried again.
                 Some(response) if response.lacks_memory() => {}
                 Some(response) => {
                     return Response {
-                        repeated,
+                        retried,
                         ..response
                     };
                 }
-                None => repeated = true,
+                None => retried = true,
             }
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    pub(super) async fn repeat(&self, request: &Request) -> Response {
-        self.repeat_from(request, self.next_node(), PATIENCE).await
+    pub(super) async fn send_retrying(&self, request: &Request) -> Response {
+        self.send_retrying_from(request, self.next_node(), REQUEST_TIMEOUT)
+            .await
     }
 
     /// Repeats a request that must succeed, or be refused with one of these codes.
-    pub(super) async fn expect(
+    pub(super) async fn expect_ok(
         &self,
         request: Request,
-        codes: &[&str],
+        allowed_codes: &[&str],
     ) -> Result<Response, String> {
-        let response = self.repeat(&request).await;
-        match response.status < 300 || codes.iter().any(|code| response.body["code"] == *code) {
+        let response = self.send_retrying(&request).await;
+        match response.status < 300
+            || allowed_codes
+                .iter()
+                .any(|code| response.body["code"] == *code)
+        {
             true => Ok(response),
-            false => Err(format!("{} was refused: {}", request.line, response.body)),
+            false => Err(format!(
+                "{} was refused: {}",
+                request.method_and_path, response.body
+            )),
         }
     }
 
@@ -239,20 +247,20 @@ impl<P: Place> Context<P> {
         field: &str,
     ) -> Result<(), String> {
         let request = request.header("idempotency-key", &self.name(field));
-        let first = self.expect(request.clone(), &[]).await?.body;
-        let second = self.expect(request.clone(), &[]).await?.body;
+        let first = self.expect_ok(request.clone(), &[]).await?.body;
+        let second = self.expect_ok(request.clone(), &[]).await?.body;
         match first[field].is_string() && first[field] == second[field] {
             true => Ok(()),
             false => Err(format!(
                 "{} returned {first}, and {second} when it was repeated",
-                request.line
+                request.method_and_path
             )),
         }
     }
 
-    pub(super) async fn get(&self, queue: &str, rest: &str) -> Result<Value, String> {
+    pub(super) async fn get(&self, queue: &str, suffix: &str) -> Result<Value, String> {
         Ok(self
-            .expect(Request::queue("GET", queue, rest), &[])
+            .expect_ok(Request::queue("GET", queue, suffix), &[])
             .await?
             .body)
     }

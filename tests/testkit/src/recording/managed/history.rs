@@ -10,8 +10,8 @@ use trellis_checker::{
 };
 
 use super::{
-    Place,
-    context::Context,
+    Environment,
+    context::ScenarioContext,
     http::{Request, messages, number},
 };
 
@@ -32,57 +32,60 @@ pub(super) struct Observation {
 
 /// What the comparison found.
 #[derive(Default)]
-struct Tally {
+struct Comparison {
     attempts: u64,
     gaps: Vec<String>,
     contradiction: Option<String>,
 }
 
 /// Reads the history of an idle main queue, and records how it compares.
-pub(super) async fn compare<P: Place>(context: &Context<P>) -> Result<(), String> {
-    let mut tally = Tally::default();
+pub(super) async fn compare<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
+    let mut comparison = Comparison::default();
     let mut by_id: BTreeMap<String, Vec<Observation>> = BTreeMap::new();
-    for seen in context.observations() {
+    for observed in context.observations() {
         // Webhook IDs may have a prefix.
-        let number = seen.delivery.id.rsplit('_').next().unwrap_or_default();
-        by_id.entry(format!("msg_{number}")).or_default().push(seen);
+        let number = observed.delivery.id.rsplit('_').next().unwrap_or_default();
+        by_id
+            .entry(format!("msg_{number}"))
+            .or_default()
+            .push(observed);
     }
-    for (id, seen) in &by_id {
+    for (id, observed) in &by_id {
         let request = Request::new("GET", &format!("messages/{id}?encoding=base64"));
-        let timeline = context.expect(request, &[]).await?.body;
-        if let Err(what) = compare_timeline(context, &timeline, seen, &mut tally) {
-            tally.contradiction = Some(format!("{what}: {timeline}"));
+        let timeline = context.expect_ok(request, &[]).await?.body;
+        if let Err(problem) = compare_timeline(context, &timeline, observed, &mut comparison) {
+            comparison.contradiction = Some(format!("{problem}: {timeline}"));
         }
     }
-    compare_search(context, &mut tally).await?;
+    compare_search(context, &mut comparison).await?;
     context.record(Event::HistoryRead {
-        attempts: tally.attempts,
-        gaps: tally.gaps,
+        attempts: comparison.attempts,
+        gaps: comparison.gaps,
         is_short: context.history_s() < Some(3_600),
-        contradiction: tally.contradiction,
+        contradiction: comparison.contradiction,
     });
     Ok(())
 }
 
-fn compare_timeline<P: Place>(
-    context: &Context<P>,
+fn compare_timeline<P: Environment>(
+    context: &ScenarioContext<P>,
     timeline: &Value,
-    seen: &[Observation],
-    tally: &mut Tally,
+    observed: &[Observation],
+    comparison: &mut Comparison,
 ) -> Result<(), &'static str> {
     let (scenario, message) = (&context.scenario, &timeline["message"]);
-    let Some(index) = seen[0].message else {
+    let Some(index) = observed[0].message else {
         return Ok(());
     };
     let is_imported = matches!(
         scenario.messages[index].route,
         Route::Import | Route::ImportDead
     );
-    let excused = if is_imported { IMPORTED_ATTEMPTS } else { 0 };
-    let has_gap =
-        timeline["status"] == "gap" || number(&timeline["missing_attempts"]) > Some(excused);
+    let allowed_missing = if is_imported { IMPORTED_ATTEMPTS } else { 0 };
+    let has_gap = timeline["status"] == "gap"
+        || number(&timeline["missing_attempts"]) > Some(allowed_missing);
     if has_gap {
-        tally.gaps.push(timeline.to_string());
+        comparison.gaps.push(timeline.to_string());
     }
     if message.is_object() {
         let body = STANDARD.decode(message["body_base64"].as_str().unwrap_or_default());
@@ -92,12 +95,13 @@ fn compare_timeline<P: Place>(
         }
     }
     let is_done = message["finished"]["outcome"] == "done";
-    let is_ack = |it: &Observation| it.action == Some(Action::Ack);
-    let is_excused =
-        |it: &Observation| it.delivery.consumer == Consumer::Beanstalk && is_late_delete(timeline);
-    if seen
+    let is_ack = |entry: &Observation| entry.action == Some(Action::Ack);
+    let is_excused = |entry: &Observation| {
+        entry.delivery.consumer == Consumer::Beanstalk && is_late_delete(timeline)
+    };
+    if observed
         .iter()
-        .any(|it| is_ack(it) && it.is_confirmed && !is_excused(it))
+        .any(|entry| is_ack(entry) && entry.is_confirmed && !is_excused(entry))
         && !is_done
         && timeline["status"] != "gap"
     {
@@ -105,28 +109,33 @@ fn compare_timeline<P: Place>(
     }
     // Consumers have gone on since `seen` was taken.
     let mut latest = context.observations().into_iter();
-    if is_done && !latest.any(|it| it.message == Some(index) && is_ack(&it)) {
+    if is_done && !latest.any(|entry| entry.message == Some(index) && is_ack(&entry)) {
         return Err("a message is done that no consumer acknowledged");
     }
     let attempts = timeline["attempts"]
         .as_array()
         .map_or(&[][..], Vec::as_slice);
-    let numbers: BTreeSet<_> = attempts.iter().map(|it| number(&it["number"])).collect();
+    let numbers: BTreeSet<_> = attempts
+        .iter()
+        .map(|entry| number(&entry["number"]))
+        .collect();
     if numbers.len() < attempts.len() {
         return Err("an attempt is recorded twice");
     }
-    let delivered = attempts.iter().filter(|it| it["outcome"] != "undelivered");
+    let delivered = attempts
+        .iter()
+        .filter(|entry| entry["outcome"] != "undelivered");
     let is_running = message["state"] == "in_flight";
-    if !has_gap && delivered.count() + usize::from(is_running) < seen.len() {
+    if !has_gap && delivered.count() + usize::from(is_running) < observed.len() {
         return Err("consumers saw more deliveries than history has");
     }
-    for seen in seen {
+    for observed in observed {
         let recorded = attempts
             .iter()
-            .find(|it| number(&it["number"]) == seen.delivery.attempt);
+            .find(|entry| number(&entry["number"]) == observed.delivery.attempt);
         if let Some(attempt) = recorded {
-            tally.attempts += 1;
-            compare_attempt(attempt, seen)?;
+            comparison.attempts += 1;
+            compare_attempt(attempt, observed)?;
         }
     }
     Ok(())
@@ -137,15 +146,15 @@ fn compare_timeline<P: Place>(
 fn is_late_delete(timeline: &Value) -> bool {
     let mut attempts = timeline["attempts"].as_array().into_iter().flatten();
     timeline["message"]["finished"]["outcome"] == "deleted"
-        && attempts.any(|it| {
+        && attempts.any(|attempt| {
             // A cluster that is short of memory does not record workers.
-            (it["worker"].is_null() || it["worker"]["protocol"] == "beanstalk")
-                && (it["outcome"] == "interrupted" || it["outcome"] == "timed_out")
+            (attempt["worker"].is_null() || attempt["worker"]["protocol"] == "beanstalk")
+                && (attempt["outcome"] == "interrupted" || attempt["outcome"] == "timed_out")
         })
 }
 
-fn compare_attempt(attempt: &Value, seen: &Observation) -> Result<(), &'static str> {
-    let (protocol, name) = match seen.delivery.consumer {
+fn compare_attempt(attempt: &Value, observed: &Observation) -> Result<(), &'static str> {
+    let (protocol, name) = match observed.delivery.consumer {
         Consumer::Beanstalk => ("beanstalk", ""),
         Consumer::Lease => ("http", WORKER_NAME),
         Consumer::Batch => ("websocket", ""),
@@ -159,9 +168,9 @@ fn compare_attempt(attempt: &Value, seen: &Observation) -> Result<(), &'static s
         return Err("an attempt has another worker");
     }
     let outcome = attempt["outcome"].as_str().unwrap_or_default();
-    let is_possible = match (seen.action.filter(|_| seen.is_confirmed), outcome) {
+    let is_possible = match (observed.action.filter(|_| observed.is_confirmed), outcome) {
         (_, "undelivered") => false,
-        (_, "done") => seen.action == Some(Action::Ack),
+        (_, "done") => observed.action == Some(Action::Ack),
         (Some(Action::Fail), _) => outcome == "failed",
         (Some(Action::Reject), _) => outcome == "rejected",
         (Some(Action::Release), _) => outcome == "released",
@@ -174,7 +183,10 @@ fn compare_attempt(attempt: &Value, seen: &Observation) -> Result<(), &'static s
 }
 
 /// A search must find as many finished messages as the queue has counted.
-async fn compare_search<P: Place>(context: &Context<P>, tally: &mut Tally) -> Result<(), String> {
+async fn compare_search<P: Environment>(
+    context: &ScenarioContext<P>,
+    comparison: &mut Comparison,
+) -> Result<(), String> {
     let queue = &context.scenario.queue;
     let before = context.get(queue, "/stats").await?;
     let (mut outcomes, mut cursor) = (Vec::new(), String::new());
@@ -185,7 +197,7 @@ async fn compare_search<P: Place>(context: &Context<P>, tally: &mut Tally) -> Re
         outcomes.extend(
             messages(&page)
                 .iter()
-                .map(|it| it["finished"]["outcome"].clone()),
+                .map(|entry| entry["finished"]["outcome"].clone()),
         );
         let Some(next) = page["next"].as_str() else {
             break;
@@ -194,15 +206,16 @@ async fn compare_search<P: Place>(context: &Context<P>, tally: &mut Tally) -> Re
     }
     let after = context.get(queue, "/stats").await?;
     for outcome in ["done", "dropped", "expired", "deleted"] {
-        let found = outcomes.iter().filter(|it| *it == outcome).count() as u64;
-        let [least, most] = [&before, &after].map(|it| it["totals"][outcome].as_u64().unwrap_or(0));
-        let words = format!(
-            "a search found {found} messages {outcome}; the queue counted {least} to {most}"
+        let found = outcomes.iter().filter(|entry| *entry == outcome).count() as u64;
+        let [before_count, after_count] =
+            [&before, &after].map(|entry| entry["totals"][outcome].as_u64().unwrap_or(0));
+        let description = format!(
+            "a search found {found} messages {outcome}; the queue counted {before_count} to {after_count}"
         );
-        if found > most {
-            tally.contradiction = Some(words);
-        } else if found < least {
-            tally.gaps.push(words);
+        if found > after_count {
+            comparison.contradiction = Some(description);
+        } else if found < before_count {
+            comparison.gaps.push(description);
         }
     }
     Ok(())

@@ -8,14 +8,14 @@ use tokio::{
     time::timeout,
 };
 
-use super::Place;
+use super::Environment;
 
-const CONNECT_WITHIN: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A request to the API.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
-    pub(super) line: String,
+    pub(super) method_and_path: String,
     headers: String,
     body: String,
 }
@@ -25,11 +25,11 @@ pub(super) struct Response {
     pub(super) status: u16,
     pub(super) body: Value,
     /// An earlier try has an unknown outcome and may still take effect.
-    pub(super) repeated: bool,
+    pub(super) retried: bool,
 }
 
 /// A request or a response as it was read.
-pub(super) struct Parsed {
+pub(super) struct HttpMessage {
     head: String,
     pub(super) body: Vec<u8>,
 }
@@ -37,21 +37,21 @@ pub(super) struct Parsed {
 impl Request {
     pub(super) fn new(method: &str, path: &str) -> Self {
         Self {
-            line: format!("{method} /v1/{path}"),
+            method_and_path: format!("{method} /v1/{path}"),
             headers: String::new(),
             body: String::new(),
         }
     }
 
     /// A request to a queue's URL, followed by `rest`.
-    pub(super) fn queue(method: &str, queue: &str, rest: &str) -> Self {
-        Self::new(method, &format!("queues/{queue}{rest}"))
+    pub(super) fn queue(method: &str, queue: &str, suffix: &str) -> Self {
+        Self::new(method, &format!("queues/{queue}{suffix}"))
     }
 
     /// A request of the SQS protocol. The ports of the workload need no signature.
     pub(super) fn sqs(action: &str) -> Self {
         let request = Self {
-            line: "POST /".to_owned(),
+            method_and_path: "POST /".to_owned(),
             ..Self::new("POST", "")
         };
         request.header("x-amz-target", &format!("AmazonSQS.{action}"))
@@ -68,31 +68,32 @@ impl Request {
     }
 
     /// Sends it and waits for the response without a time limit. `NotConnected` means that nothing was sent.
-    pub(super) async fn send<P: Place>(
+    pub(super) async fn send<P: Environment>(
         &self,
-        place: &P,
+        environment: &P,
         node: usize,
     ) -> io::Result<(Response, BufReader<P::Stream>)> {
-        let Ok(Ok(mut stream)) = timeout(CONNECT_WITHIN, place.connect_api(node)).await else {
+        let Ok(Ok(mut stream)) = timeout(CONNECT_TIMEOUT, environment.connect_api(node)).await
+        else {
             return Err(io::ErrorKind::NotConnected.into());
         };
         let Self {
-            line,
+            method_and_path,
             headers,
             body,
         } = self;
         let length = body.len();
         let text = format!(
-            "{line} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n{headers}\r\n{body}"
+            "{method_and_path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n{headers}\r\n{body}"
         );
         stream.write_all(text.as_bytes()).await?;
         let mut stream = BufReader::new(stream);
-        let parsed = Parsed::read(&mut stream).await?;
+        let parsed = HttpMessage::read(&mut stream).await?;
         let status = parsed.head.split(' ').nth(1).unwrap_or_default();
         let response = Response {
             status: status.parse().map_err(io::Error::other)?,
             body: serde_json::from_slice(&parsed.body).unwrap_or_default(),
-            repeated: false,
+            retried: false,
         };
         Ok((response, stream))
     }
@@ -106,7 +107,7 @@ impl Response {
     }
 }
 
-impl Parsed {
+impl HttpMessage {
     pub(super) async fn read(stream: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Self> {
         let mut parsed = Self {
             head: String::new(),

@@ -3,23 +3,26 @@
 use serde_json::{Value, json};
 use trellis_checker::history::managed::Event;
 
-use super::{Place, context::Context, http::Request};
+use super::{Environment, context::ScenarioContext, http::Request};
 
 pub(super) fn settings() -> Value {
     json!({"max_bytes": 20, "per_key": {"ordered": true}})
 }
 
 /// `queue` is empty, has these [`settings`] and no other clients.
-pub(super) async fn play<P: Place>(context: &Context<P>, queue: &str) -> Result<(), String> {
+pub(super) async fn run<P: Environment>(
+    context: &ScenarioContext<P>,
+    queue: &str,
+) -> Result<(), String> {
     let batch = json!({"messages": [
         {"key": "a", "body": "larger than the whole queue"},
         {"key": "a", "body": 1},
         {"key": "b", "body": 2},
     ]});
     let request = Request::queue("POST", queue, "/messages").header("idempotency-key", "batch");
-    let response = context.expect(request.json(&batch), &[]).await?.body;
+    let response = context.expect_ok(request.json(&batch), &[]).await?.body;
     context.record(Event::Ballast { messages: 1 });
-    let accepted = [0, 1, 2].map(|place| response["messages"][place]["id"].is_string());
+    let accepted = [0, 1, 2].map(|index| response["messages"][index]["id"].is_string());
     match accepted == [false, false, true] {
         true => Ok(()),
         false => Err(format!(

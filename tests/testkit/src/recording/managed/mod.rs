@@ -27,14 +27,14 @@ use trellis_checker::{
     workload::scenario::Scenario,
 };
 
-use super::{Place, Shared};
-use context::Context;
+use super::{Environment, RunContext};
+use context::ScenarioContext;
 
 pub(super) use receiver::listen;
 pub use receiver::{Endpoint, Responder, Webhook, WebhookResponse};
 
 /// How long the running scenarios may take to complete after the last fault.
-pub const COMPLETE_WITHIN: Duration = Duration::from_secs(180);
+pub const COMPLETION_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The managed clients of a run.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub struct Load {
     /// The nodes that have an HTTP API are those with a lower number.
     nodes: usize,
     level: AtomicU32,
-    next: AtomicU32,
+    next_scenario: AtomicU32,
     stopped: AtomicBool,
 }
 
@@ -58,19 +58,19 @@ impl Load {
             concurrency: header.managed.map_or(0, |load| load.concurrency),
             nodes,
             level: AtomicU32::new(level),
-            next: AtomicU32::new(0),
+            next_scenario: AtomicU32::new(0),
             stopped: AtomicBool::new(false),
         })
     }
 
     /// Scenarios that begin from now on are checked by the rules of this feature level.
-    pub fn reached_level(&self, level: u32) {
+    pub fn raise_level(&self, level: u32) {
         self.level.fetch_max(level, Ordering::Relaxed);
     }
 
     /// How many scenarios have begun.
-    pub fn begun(&self) -> u32 {
-        self.next.load(Ordering::Relaxed)
+    pub fn started_count(&self) -> u32 {
+        self.next_scenario.load(Ordering::Relaxed)
     }
 
     /// Begins no further scenario.
@@ -79,18 +79,19 @@ impl Load {
     }
 
     /// Plays scenarios until the load is stopped and all of them are complete.
-    pub async fn play<P: Place>(self: Arc<Self>, shared: Arc<Shared<P>>) {
+    pub async fn run<P: Environment>(self: Arc<Self>, shared: Arc<RunContext<P>>) {
         let mut running = JoinSet::new();
         loop {
             while running.len() < self.concurrency as usize && !self.stopped.load(Ordering::Relaxed)
             {
-                let number = self.next.fetch_add(1, Ordering::Relaxed);
+                let number = self.next_scenario.fetch_add(1, Ordering::Relaxed);
                 let level = self.level.load(Ordering::Relaxed);
-                let scenario = Scenario::draw(self.seed, number, self.groups, level);
-                let context = Context::begin(shared.clone(), number, scenario, level, self.nodes);
+                let scenario = Scenario::generate(self.seed, number, self.groups, level);
+                let context =
+                    ScenarioContext::start(shared.clone(), number, scenario, level, self.nodes);
                 running.spawn(async move {
                     let results =
-                        tokio::join!(biased; operator::play(&context), url_schedule::play(&context), sqs::play(&context));
+                        tokio::join!(biased; operator::run(&context), url_schedule::run(&context), sqs::run(&context));
                     for response in [results.0, results.1, results.2].into_iter().filter_map(Result::err) {
                         context.record(Event::Unexpected { response });
                     }

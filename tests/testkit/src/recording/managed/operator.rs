@@ -16,49 +16,49 @@ use trellis_checker::{
 };
 
 use super::{
-    Place, callers,
-    context::Context,
+    Environment, callers,
+    context::ScenarioContext,
     history,
     http::{Request, Response, messages, number},
     limits, producer, receiver, workers,
 };
 
-const POLL: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// How long consumers get to produce dead letters before a redrive.
-const BEFORE_REDRIVE: Duration = Duration::from_millis(1_500);
+const REDRIVE_DELAY: Duration = Duration::from_millis(1_500);
 /// Batches of 100 delayed messages that make a deletion take several log entries.
-const BALLAST: usize = 3;
+const BALLAST_BATCHES: usize = 3;
 
 struct Operator<'a, P> {
-    context: &'a Arc<Context<P>>,
+    context: &'a Arc<ScenarioContext<P>>,
     queue: &'a str,
     /// Workers and receivers, cancelled when the scenario ends.
     tasks: JoinSet<()>,
     /// The queues besides the main one.
-    others: Vec<String>,
+    auxiliary_queues: Vec<String>,
     /// A late duplicate of the first consumer request could undo a replacement.
-    consumer_in_doubt: bool,
+    consumer_request_retried: bool,
 }
 
 /// Plays the scenario. An error describes a response that the API does not allow.
-pub(super) async fn play<P: Place>(context: &Arc<Context<P>>) -> Result<(), String> {
+pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Result<(), String> {
     let scenario = &context.scenario;
     let mut operator = Operator {
         context,
         queue: &scenario.queue,
         tasks: JoinSet::new(),
-        others: Vec::new(),
-        consumer_in_doubt: false,
+        auxiliary_queues: Vec::new(),
+        consumer_request_retried: false,
     };
     if context.level >= 3 && context.number % 4 == 3 {
-        operator.separate_callers().await?;
+        operator.check_caller_isolation().await?;
     }
     if context.level >= 4 && context.number % 8 == 2 {
-        operator.refuse_part_of_a_batch().await?;
+        operator.check_partial_refusal().await?;
     }
     operator.create_queues().await?;
     if !scenario.backlog {
-        operator.consume(&scenario.consumers).await?;
+        operator.start_consumers(&scenario.consumers).await?;
     }
     let count = scenario.messages.len();
     producer::send(context, 0..count / 2).await?;
@@ -68,9 +68,9 @@ pub(super) async fn play<P: Place>(context: &Arc<Context<P>>) -> Result<(), Stri
     if scenario.operation != Some(Operation::Delete) {
         producer::send(context, count / 2..count).await?;
         if scenario.backlog {
-            operator.consume(&scenario.consumers).await?;
+            operator.start_consumers(&scenario.consumers).await?;
         }
-        if operator.drain().await? {
+        if operator.wait_until_idle().await? {
             operator.audit().await?;
             if context.history_s().is_some() {
                 history::compare(context).await?;
@@ -79,13 +79,13 @@ pub(super) async fn play<P: Place>(context: &Arc<Context<P>>) -> Result<(), Stri
         operator.delete(&scenario.queue).await?;
     }
     operator.tasks.abort_all();
-    for queue in &operator.others {
+    for queue in &operator.auxiliary_queues {
         operator.delete(queue).await?;
     }
     Ok(())
 }
 
-impl<P: Place> Operator<'_, P> {
+impl<P: Environment> Operator<'_, P> {
     async fn create(&self, queue: &str, settings: &Value) -> Result<(), String> {
         let request = Request::queue("PUT", queue, "").header("if-none-match", "*");
         let mut settings = settings.clone();
@@ -93,33 +93,34 @@ impl<P: Place> Operator<'_, P> {
             settings["history_s"] = seconds.into();
         }
         self.context
-            .expect(request.json(&settings), &["conflict"])
+            .expect_ok(request.json(&settings), &["conflict"])
             .await
             .map(drop)
     }
 
-    async fn create_other(&mut self, suffix: &str, settings: &Value) -> Result<String, String> {
+    async fn create_auxiliary(&mut self, suffix: &str, settings: &Value) -> Result<String, String> {
         let queue = self.context.name(suffix);
         self.create(&queue, settings).await?;
-        self.others.push(queue.clone());
+        self.auxiliary_queues.push(queue.clone());
         Ok(queue)
     }
 
-    async fn separate_callers(&self) -> Result<(), String> {
+    async fn check_caller_isolation(&self) -> Result<(), String> {
         let queue = self.context.name("shared");
-        let dead = self.context.name("shared-dead");
-        self.create(&dead, &json!({"exhausted": "bury"})).await?;
-        self.create(&queue, &json!({"dead_letter_queue": dead}))
+        let dead_letter_queue = self.context.name("shared-dead");
+        self.create(&dead_letter_queue, &json!({"exhausted": "bury"}))
             .await?;
-        callers::play(self.context, &queue, &dead).await?;
+        self.create(&queue, &json!({"dead_letter_queue": dead_letter_queue}))
+            .await?;
+        callers::run(self.context, &queue, &dead_letter_queue).await?;
         self.delete(&queue).await?;
-        self.delete(&dead).await
+        self.delete(&dead_letter_queue).await
     }
 
-    async fn refuse_part_of_a_batch(&self) -> Result<(), String> {
+    async fn check_partial_refusal(&self) -> Result<(), String> {
         let queue = self.context.name("small");
         self.create(&queue, &limits::settings()).await?;
-        limits::play(self.context, &queue).await?;
+        limits::run(self.context, &queue).await?;
         self.delete(&queue).await
     }
 
@@ -138,36 +139,37 @@ impl<P: Place> Operator<'_, P> {
             Exhausted::Drop => {}
             Exhausted::Bury => settings["exhausted"] = "bury".into(),
             Exhausted::DeadLetter => {
-                settings["dead_letter_queue"] = self.create_other("dead", &json!({})).await?.into()
+                settings["dead_letter_queue"] =
+                    self.create_auxiliary("dead", &json!({})).await?.into()
             }
         }
         if scenario.operation == Some(Operation::Move) {
             let source =
                 json!({"retry_delay_s": 1, "processing_timeout_s": TIMEOUT_S, "per_key": per_key});
-            self.create_other("source", &source).await?;
+            self.create_auxiliary("source", &source).await?;
         }
         self.create(self.queue, &settings).await
     }
 
-    async fn consume(&mut self, consumers: &[Consumer]) -> Result<(), String> {
+    async fn start_consumers(&mut self, consumers: &[Consumer]) -> Result<(), String> {
         for (worker, &consumer) in consumers.iter().enumerate() {
             if !consumer.is_webhook() {
                 self.tasks
-                    .spawn(workers::work(self.context.clone(), consumer, worker));
+                    .spawn(workers::run_worker(self.context.clone(), consumer, worker));
                 continue;
             }
             let url = receiver::start(self.context, consumer, &mut self.tasks);
             let url = url.map_err(|error| format!("cannot start a webhook receiver: {error}"))?;
-            let mut form = json!({"kind": "url", "url": url});
+            let mut payload = json!({"kind": "url", "url": url});
             if self.context.scenario.no_grace {
-                form["outage_grace_s"] = 0.into();
+                payload["outage_grace_s"] = 0.into();
             }
             if let Some((custom, prefix)) = receiver::options(self.context) {
-                form["headers"] = json!({"X-Queue": custom});
-                form["id_prefix"] = prefix.into();
+                payload["headers"] = json!({"X-Queue": custom});
+                payload["id_prefix"] = prefix.into();
             }
-            let request = Request::queue("PUT", self.queue, "/consumer").json(&form);
-            self.consumer_in_doubt = self.context.expect(request, &[]).await?.repeated;
+            let request = Request::queue("PUT", self.queue, "/consumer").json(&payload);
+            self.consumer_request_retried = self.context.expect_ok(request, &[]).await?.retried;
             if self.context.level >= 3 && self.context.scenario.operation.is_none() {
                 self.context
                     .expect_same_twice(
@@ -187,29 +189,34 @@ impl<P: Place> Operator<'_, P> {
         match operation {
             Operation::Move => moved = self.move_source().await?,
             Operation::Redrive => {
-                sleep(BEFORE_REDRIVE).await;
+                sleep(REDRIVE_DELAY).await;
                 if context.scenario.exhausted == Exhausted::DeadLetter {
-                    let dead = context.name("dead");
-                    moved = self.list(&dead, &["ready"]).await?;
+                    let dead_letter_queue = context.name("dead");
+                    moved = self.list(&dead_letter_queue, &["ready"]).await?;
                     from = context.shared.now();
-                    self.act(&dead, json!({"action": "redrive"}), &[]).await?;
+                    self.run_action(&dead_letter_queue, json!({"action": "redrive"}), &[])
+                        .await?;
                 } else {
-                    self.act(queue, json!({"action": "retry"}), &[]).await?;
+                    self.run_action(queue, json!({"action": "retry"}), &[])
+                        .await?;
                 }
             }
-            Operation::Purge => drop(self.act(queue, json!({"action": "delete"}), &[]).await?),
+            Operation::Purge => drop(
+                self.run_action(queue, json!({"action": "delete"}), &[])
+                    .await?,
+            ),
             Operation::Delete => {
                 let ballast = json!({"messages": vec![json!({"body": 0, "delay_s": 43_200}); 100]});
                 // Not always, because the final state of each node is read id by id.
                 let batches = if context.number.is_multiple_of(3) {
-                    BALLAST
+                    BALLAST_BATCHES
                 } else {
                     0
                 };
                 for batch in 0..batches {
                     let request = Request::queue("POST", queue, "/messages").json(&ballast);
                     context
-                        .expect(
+                        .expect_ok(
                             request.header("idempotency-key", &format!("ballast-{batch}")),
                             &[],
                         )
@@ -227,18 +234,18 @@ impl<P: Place> Operator<'_, P> {
                     "per_key": {"fair": !context.scenario.fair},
                 });
                 context
-                    .expect(Request::queue("PATCH", queue, "").json(&settings), &[])
+                    .expect_ok(Request::queue("PATCH", queue, "").json(&settings), &[])
                     .await?;
             }
-            Operation::Replace(_) if self.consumer_in_doubt => return Ok(()),
+            Operation::Replace(_) if self.consumer_request_retried => return Ok(()),
             Operation::Replace(consumer) => {
                 if !consumer.is_webhook() {
                     context
-                        .expect(Request::queue("DELETE", queue, "/consumer"), &[])
+                        .expect_ok(Request::queue("DELETE", queue, "/consumer"), &[])
                         .await?;
                 }
-                self.consume(&[consumer]).await?;
-                context.replaced.store(true, Ordering::Relaxed);
+                self.start_consumers(&[consumer]).await?;
+                context.consumers_replaced.store(true, Ordering::Relaxed);
             }
         }
         context.record(Event::Operated { from, moved });
@@ -256,12 +263,12 @@ impl<P: Place> Operator<'_, P> {
         };
         let mut certain = true;
         if context.number % 4 < 2 {
-            let full = self.create_other("full", &settings).await?;
+            let full = self.create_auxiliary("full", &settings).await?;
             let action = json!({"action": "move", "to": full});
             certain = !self
-                .act(&source, action, &["queue_full", "queue_closed"])
+                .run_action(&source, action, &["queue_full", "queue_closed"])
                 .await?
-                .repeated;
+                .retried;
             context.record(Event::Limited {
                 allowed,
                 found: self.counters(&full).await?.0.backlog,
@@ -269,52 +276,55 @@ impl<P: Place> Operator<'_, P> {
         }
         // The first message is in backoff during the move.
         let pulled = context
-            .once(&Request::queue("POST", &source, "/pull"))
+            .send_once(&Request::queue("POST", &source, "/pull"))
             .await;
         if let Some(message) = pulled
             .as_ref()
             .and_then(|pulled| messages(&pulled.body).first())
         {
-            let form = json!({"fail": [{"lease_id": message["lease_id"]}]});
+            let payload = json!({"fail": [{"lease_id": message["lease_id"]}]});
             context
-                .expect(Request::queue("POST", &source, "/settle").json(&form), &[])
+                .expect_ok(
+                    Request::queue("POST", &source, "/settle").json(&payload),
+                    &[],
+                )
                 .await?;
         }
         certain &= pulled.is_some();
         let listed = self.list(&source, &["delayed", "ready"]).await?;
         loop {
-            self.act(&source, json!({"action": "move", "to": self.queue}), &[])
+            self.run_action(&source, json!({"action": "move", "to": self.queue}), &[])
                 .await?;
-            let left = self.counters(&source).await?.0.backlog;
-            if left == 0 {
+            let remaining = self.counters(&source).await?.0.backlog;
+            if remaining == 0 {
                 return Ok(if certain { listed } else { Vec::new() });
             }
             if certain && context.level >= 3 {
-                return Err(format!("a completed move left {left} messages behind"));
+                return Err(format!("a completed move left {remaining} messages behind"));
             }
             certain = false;
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn select(&self, queue: &str, form: &Value) -> Result<String, String> {
-        let send = |method, rest, form: &Value| {
-            self.context.expect(
-                Request::queue(method, queue, rest).json(form),
+    async fn select(&self, queue: &str, payload: &Value) -> Result<String, String> {
+        let send = |method, suffix, payload: &Value| {
+            self.context.expect_ok(
+                Request::queue(method, queue, suffix).json(payload),
                 &["queue_not_found"],
             )
         };
         // A node of release 1f0abf3 quarantines itself if a message disappears while it is being selected.
-        let hold_still = self.context.level < 3 && queue == self.queue;
-        if hold_still {
+        let must_pause = self.context.level < 3 && queue == self.queue;
+        if must_pause {
             if self.context.scenario.retention_s.is_some() {
                 // Refused while the queue is being deleted, which is harmless.
                 let _ = send("PATCH", "", &json!({"retention_s": null})).await;
             }
             send("POST", "/pause", &json!({"for_s": 10})).await?;
         }
-        let response = send("POST", "/selections", form).await?;
-        if hold_still {
+        let response = send("POST", "/selections", payload).await?;
+        if must_pause {
             send("POST", "/resume", &json!({})).await?;
         }
         let mut sample = response.body["sample"].as_array().into_iter().flatten();
@@ -329,21 +339,21 @@ impl<P: Place> Operator<'_, P> {
             .to_owned())
     }
 
-    async fn act(
+    async fn run_action(
         &self,
         queue: &str,
         mut action: Value,
-        refusals: &[&str],
+        allowed_codes: &[&str],
     ) -> Result<Response, String> {
-        let which = match action["action"] == "retry" {
+        let filter = match action["action"] == "retry" {
             true => json!({"all": true, "state": "dead"}),
             false => json!({"all": true}),
         };
-        action["selection"] = self.select(queue, &which).await?.into();
+        action["selection"] = self.select(queue, &filter).await?.into();
         self.context
-            .expect(
+            .expect_ok(
                 Request::queue("POST", queue, "/actions").json(&action),
-                refusals,
+                allowed_codes,
             )
             .await
     }
@@ -384,28 +394,28 @@ impl<P: Place> Operator<'_, P> {
     }
 
     /// Waits until the main queue is idle. Returns false if the circuit breaker may keep the rest waiting indefinitely.
-    async fn drain(&self) -> Result<bool, String> {
+    async fn wait_until_idle(&self) -> Result<bool, String> {
         let context = self.context;
         let plans = &context.scenario.messages;
         let poisoned = plans.iter().filter(|plan| plan.poison).count();
-        let (mut last, mut scheduled) = (Counters::default(), false);
+        let (mut last, mut schedules_done) = (Counters::default(), false);
         loop {
-            scheduled = scheduled || producer::schedules_ran(context).await;
+            schedules_done = schedules_done || producer::schedules_ran(context).await;
             let (counters, idle) = self.counters(self.queue).await?;
             if counters != last {
                 context.record(Event::Counted(counters));
             }
             last = counters;
-            if scheduled && idle {
+            if schedules_done && idle {
                 return Ok(true);
             }
             // Below level 3, poison messages can starve the others.
-            if poisoned > 0 && context.level < 3 && !context.tried().is_empty() {
+            if poisoned > 0 && context.level < 3 && !context.delivered_messages().is_empty() {
                 return Ok(false);
             }
-            if poisoned > 1 && scheduled {
+            if poisoned > 1 && schedules_done {
                 let waiting = self.list(self.queue, &["delayed", "ready"]).await?;
-                let tried = context.tried();
+                let tried = context.delivered_messages();
                 if !waiting.is_empty()
                     && waiting
                         .iter()
@@ -414,7 +424,7 @@ impl<P: Place> Operator<'_, P> {
                     return Ok(false);
                 }
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -423,7 +433,7 @@ impl<P: Place> Operator<'_, P> {
         if context.scenario.exhausted == Exhausted::DeadLetter && context.level >= 3 {
             // The audit shows whether the refusal left the dead letters alone.
             let response = context
-                .repeat(&self.deletion(&context.name("dead")).await?)
+                .send_retrying(&self.delete_request(&context.name("dead")).await?)
                 .await;
             if response.body["code"] != "in_use" {
                 return Err(format!(
@@ -431,17 +441,20 @@ impl<P: Place> Operator<'_, P> {
                 ));
             }
         }
-        let mut left = self.list(self.queue, &["dead"]).await?;
-        for queue in &self.others {
-            left.extend(self.list(queue, &["delayed", "ready"]).await?);
+        let mut remaining = self.list(self.queue, &["dead"]).await?;
+        for queue in &self.auxiliary_queues {
+            remaining.extend(self.list(queue, &["delayed", "ready"]).await?);
         }
-        let left = left.into_iter().map(|(message, _)| message).collect();
+        let remaining = remaining.into_iter().map(|(message, _)| message).collect();
         let (counters, _) = self.counters(self.queue).await?;
-        context.record(Event::Audited { counters, left });
+        context.record(Event::Audited {
+            counters,
+            left: remaining,
+        });
         Ok(())
     }
 
-    async fn deletion(&self, queue: &str) -> Result<Request, String> {
+    async fn delete_request(&self, queue: &str) -> Result<Request, String> {
         let selection = self.select(queue, &json!({"all": true})).await?;
         Ok(Request::queue(
             "DELETE",
@@ -452,17 +465,17 @@ impl<P: Place> Operator<'_, P> {
 
     async fn delete(&self, queue: &str) -> Result<(), String> {
         let context = self.context;
-        let mut begun = false;
+        let mut started = false;
         loop {
-            if !begun {
-                let response = context.once(&self.deletion(queue).await?).await;
+            if !started {
+                let response = context.send_once(&self.delete_request(queue).await?).await;
                 // A late duplicate has created the main queue again, and it refers to this one.
                 if response.is_some_and(|response| response.body["code"] == "in_use") {
                     return Ok(());
                 }
             }
             let request = Request::queue("GET", queue, "/stats");
-            let stats = context.expect(request, &["queue_not_found"]).await?.body;
+            let stats = context.expect_ok(request, &["queue_not_found"]).await?.body;
             if stats["queue"]["managed"] != true {
                 context.record(Event::Deleted {
                     left: stats["backlog"].as_u64().unwrap_or(0),
@@ -470,10 +483,10 @@ impl<P: Place> Operator<'_, P> {
                 return Ok(());
             }
             // From level 3, the cluster must finish a deletion that has begun without a further request.
-            begun = context.level >= 3
+            started = context.level >= 3
                 && queue == self.queue
                 && stats["queue"]["settings"]["closed"] == true;
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

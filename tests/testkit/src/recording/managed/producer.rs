@@ -14,18 +14,18 @@ use trellis_types::{Priority, Seconds, TubeName};
 use trellis_wire::beanstalk;
 
 use super::{
-    Place,
-    context::{Context, PATIENCE},
+    Environment,
+    context::{REQUEST_TIMEOUT, ScenarioContext},
     history::IMPORTED_ATTEMPTS,
     http::Request,
 };
 use crate::recording::connection::Connection;
 
 /// How far ahead a schedule is set.
-const SCHEDULED_IN: Duration = Duration::from_secs(3);
+const SCHEDULE_DELAY: Duration = Duration::from_secs(3);
 
-pub(super) async fn send<P: Place>(
-    context: &Context<P>,
+pub(super) async fn send<P: Environment>(
+    context: &ScenarioContext<P>,
     messages: Range<usize>,
 ) -> Result<(), String> {
     let scenario = &context.scenario;
@@ -34,13 +34,13 @@ pub(super) async fn send<P: Place>(
         sleep(Duration::from_millis(plan.pause_ms)).await;
         context.record(Event::Sending { message });
         let body: Value = serde_json::from_str(&scenario.body(message)).unwrap_or_default();
-        let mut form = json!({"body": body, "priority": plan.priority, "delay_s": plan.delay_s});
+        let mut payload = json!({"body": body, "priority": plan.priority, "delay_s": plan.delay_s});
         if let Some(key) = plan.key {
-            form["key"] = key.to_string().into();
+            payload["key"] = key.to_string().into();
         }
         let post = |queue: &str| {
-            let request = Request::queue("POST", queue, "/messages").json(&form);
-            context.expect(
+            let request = Request::queue("POST", queue, "/messages").json(&payload);
+            context.expect_ok(
                 request.header("idempotency-key", &context.name(message)),
                 &[],
             )
@@ -63,11 +63,14 @@ pub(super) async fn send<P: Place>(
     Ok(())
 }
 
-async fn import<P: Place>(context: &Context<P>, message: usize) -> Result<(), String> {
+async fn import<P: Environment>(
+    context: &ScenarioContext<P>,
+    message: usize,
+) -> Result<(), String> {
     let scenario = &context.scenario;
     let plan = &scenario.messages[message];
     let mut queue = scenario.queue.clone();
-    let mut form = json!({
+    let mut payload = json!({
         "body_base64": STANDARD.encode(scenario.body(message)),
         "priority": plan.priority,
         "delay_ms": plan.delay_s * 1_000,
@@ -75,30 +78,30 @@ async fn import<P: Place>(context: &Context<P>, message: usize) -> Result<(), St
         "labels": {"origin": "import"},
     });
     if let Some(key) = plan.key {
-        form["key"] = key.to_string().into();
+        payload["key"] = key.to_string().into();
     }
     if plan.route == Route::ImportDead {
-        form["failures"] = 2.into();
-        form["timeout_s"] = TIMEOUT_S.into();
-        form["died"] = json!({"queue": queue, "reason": "attempts", "failures": 2});
+        payload["failures"] = 2.into();
+        payload["timeout_s"] = TIMEOUT_S.into();
+        payload["died"] = json!({"queue": queue, "reason": "attempts", "failures": 2});
         match scenario.exhausted {
             Exhausted::DeadLetter => queue = context.name("dead"),
-            _ => form["buried"] = true.into(),
+            _ => payload["buried"] = true.into(),
         }
     }
-    let request = Request::queue("POST", &queue, "/import").json(&json!({"messages": [form]}));
+    let request = Request::queue("POST", &queue, "/import").json(&json!({"messages": [payload]}));
     let request = request.header("idempotency-key", &context.name(message));
-    context.expect(request, &[]).await.map(drop)
+    context.expect_ok(request, &[]).await.map(drop)
 }
 
-async fn put<P: Place>(context: &Context<P>, message: usize) -> Option<()> {
+async fn put<P: Environment>(context: &ScenarioContext<P>, message: usize) -> Option<()> {
     let plan = &context.scenario.messages[message];
-    let mut connection = Connection::open(&context.shared.place, context.next_node())
+    let mut connection = Connection::open(&context.shared.environment, context.next_node())
         .await
         .ok()?;
     let tube = TubeName::parse(context.scenario.queue.as_bytes()).ok()?;
     let beanstalk::Reply::Using(_) = connection
-        .ask(beanstalk::Request::Use(tube), PATIENCE)
+        .request(beanstalk::Request::Use(tube), REQUEST_TIMEOUT)
         .await
         .ok()?
     else {
@@ -111,33 +114,37 @@ async fn put<P: Place>(context: &Context<P>, message: usize) -> Option<()> {
         body: context.scenario.body(message).into(),
     };
     matches!(
-        connection.ask(put, PATIENCE).await,
+        connection.request(put, REQUEST_TIMEOUT).await,
         Ok(beanstalk::Reply::Inserted(_))
     )
     .then_some(())
 }
 
-async fn schedule<P: Place>(context: &Context<P>, message: usize, body: &Value) -> Option<()> {
+async fn schedule<P: Environment>(
+    context: &ScenarioContext<P>,
+    message: usize,
+    body: &Value,
+) -> Option<()> {
     let at = format!(
         "{:.0}",
-        Timestamp::try_from(context.shared.place.wall() + SCHEDULED_IN).ok()?
+        Timestamp::try_from(context.shared.environment.wall_clock() + SCHEDULE_DELAY).ok()?
     );
-    let form = json!({"at": at, "queue": context.scenario.queue, "body": body});
+    let payload = json!({"at": at, "queue": context.scenario.queue, "body": body});
     let request = Request::new("PUT", &format!("schedules/{}", context.name(message)));
-    (context.once(&request.json(&form)).await?.status < 300).then_some(())
+    (context.send_once(&request.json(&payload)).await?.status < 300).then_some(())
 }
 
 /// Runs a paused schedule by hand, and repeats that request.
-async fn run_schedule<P: Place>(
-    context: &Context<P>,
+async fn run_schedule<P: Environment>(
+    context: &ScenarioContext<P>,
     message: usize,
     body: &Value,
 ) -> Result<(), String> {
     let path = format!("schedules/{}", context.name(message));
-    let form =
+    let payload =
         json!({"cron": "@yearly", "paused": true, "queue": context.scenario.queue, "body": body});
     context
-        .expect(Request::new("PUT", &path).json(&form), &["conflict"])
+        .expect_ok(Request::new("PUT", &path).json(&payload), &["conflict"])
         .await?;
     context
         .expect_same_twice(Request::new("POST", &format!("{path}/run")), "id")
@@ -145,11 +152,11 @@ async fn run_schedule<P: Place>(
 }
 
 /// Whether every schedule of the scenario has sent its message.
-pub(super) async fn schedules_ran<P: Place>(context: &Context<P>) -> bool {
+pub(super) async fn schedules_ran<P: Environment>(context: &ScenarioContext<P>) -> bool {
     for (message, plan) in context.scenario.messages.iter().enumerate() {
         if plan.route == Route::Schedule {
             let request = Request::new("GET", &format!("schedules/{}", context.name(message)));
-            let response = context.repeat(&request).await;
+            let response = context.send_retrying(&request).await;
             if response.status != 404 && response.body["last_status"] != "sent" {
                 return false;
             }

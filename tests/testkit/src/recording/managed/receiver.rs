@@ -23,7 +23,7 @@ use trellis_checker::{
     workload::scenario::{Action, Consumer},
 };
 
-use super::{Place, context::Context, http::Parsed};
+use super::{Environment, context::ScenarioContext, http::HttpMessage};
 
 /// A webhook request.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub struct Webhook {
     /// The header `queue-attempt`.
     pub attempt: Option<u32>,
     /// The custom header `x-queue`, or an empty string.
-    pub custom: String,
+    pub custom_header: String,
     /// The body.
     pub body: Vec<u8>,
 }
@@ -54,37 +54,37 @@ pub struct Endpoint {
 }
 
 /// The value of the header `x-queue` and the ID prefix, if the scenario's webhooks have them.
-pub(super) fn options<P>(context: &Context<P>) -> Option<(&str, &'static str)> {
+pub(super) fn options<P>(context: &ScenarioContext<P>) -> Option<(&str, &'static str)> {
     (context.level >= 3 && context.number.is_multiple_of(2))
         .then_some((context.scenario.queue.as_str(), "test-"))
 }
 
 /// Starts a receiver among `tasks` and returns its URL.
-pub(super) fn start<P: Place>(
-    context: &Arc<Context<P>>,
+pub(super) fn start<P: Environment>(
+    context: &Arc<ScenarioContext<P>>,
     consumer: Consumer,
     tasks: &mut JoinSet<()>,
 ) -> io::Result<String> {
     let initial = consumer == Consumer::Webhook;
     let outage = context.scenario.outage.filter(|_| initial);
-    let (from, own) = (context.shared.now(), context.clone());
+    let (from, responder_context) = (context.shared.now(), context.clone());
     let capacity = context
         .scenario
         .capacity
-        .map_or(Semaphore::MAX_PERMITS, |it| it as usize);
+        .map_or(Semaphore::MAX_PERMITS, |value| value as usize);
     let workers = Arc::new(Semaphore::new(capacity));
     let handler: Responder = Arc::new(move |webhook| {
-        let (context, workers) = (own.clone(), workers.clone());
+        let (context, workers) = (responder_context.clone(), workers.clone());
         Box::pin(async move {
             let (custom, prefix) = options(&context).unwrap_or_default();
             let id = webhook.id.strip_prefix(prefix);
-            if webhook.custom != custom || id.is_none() {
+            if webhook.custom_header != custom || id.is_none() {
                 let response = format!(
                     "expected the header {custom:?} and the ID prefix {prefix:?}: {webhook:?}"
                 );
                 context.record(Event::Unexpected { response });
             }
-            let task = context.delivered(Delivery {
+            let plan = context.on_delivered(Delivery {
                 consumer,
                 from,
                 node: None,
@@ -95,29 +95,34 @@ pub(super) fn start<P: Place>(
                 timeout_s: None,
             });
             let Ok(_worker) = workers.try_acquire() else {
-                context.handled(&task, Action::Throttle);
+                context.on_handled(&plan, Action::Throttle);
                 return (429, None);
             };
-            sleep(task.work).await;
+            sleep(plan.work_time).await;
             let age = (context.shared.now() - from) / MILLI;
-            let down = outage.filter(|it| (it.start_ms..it.start_ms + it.length_ms).contains(&age));
-            let (action, response) = match (down.and_then(|outage| outage.status), task.action) {
-                // A late 410 from the old URL must not stop the new one.
-                _ if initial && context.level >= 3 && context.replaced.load(Ordering::Relaxed) => {
-                    (Action::Release, (410, None))
-                }
-                (Some(429), _) => (Action::Unavailable, (429, Some(("retry-after", "2")))),
-                (Some(status), _) => (Action::Unavailable, (status, None)),
-                (None, Action::Fail) => (Action::Fail, (500, None)),
-                (None, Action::Crash) => (Action::Fail, (400, None)),
-                (None, Action::Reject) => (Action::Reject, (422, Some(("queue-retry", "no")))),
-                (None, _) => (Action::Ack, (200, None)),
-            };
-            context.handled(&task, action);
+            let current_outage = outage
+                .filter(|value| (value.start_ms..value.start_ms + value.length_ms).contains(&age));
+            let (action, response) =
+                match (current_outage.and_then(|outage| outage.status), plan.action) {
+                    // A late 410 from the old URL must not stop the new one.
+                    _ if initial
+                        && context.level >= 3
+                        && context.consumers_replaced.load(Ordering::Relaxed) =>
+                    {
+                        (Action::Release, (410, None))
+                    }
+                    (Some(429), _) => (Action::Unavailable, (429, Some(("retry-after", "2")))),
+                    (Some(status), _) => (Action::Unavailable, (status, None)),
+                    (None, Action::Fail) => (Action::Fail, (500, None)),
+                    (None, Action::Crash) => (Action::Fail, (400, None)),
+                    (None, Action::Reject) => (Action::Reject, (422, Some(("queue-retry", "no")))),
+                    (None, _) => (Action::Ack, (200, None)),
+                };
+            context.on_handled(&plan, action);
             response
         })
     });
-    let Endpoint { url, serve } = context.shared.place.endpoint(handler)?;
+    let Endpoint { url, serve } = context.shared.environment.endpoint(handler)?;
     tasks.spawn(async move {
         if let Some(outage) = outage.filter(|outage| outage.status.is_none()) {
             sleep(Duration::from_millis(outage.length_ms)).await;
@@ -145,11 +150,11 @@ pub(in crate::recording) fn listen(address: Ipv4Addr, handler: Responder) -> io:
 async fn respond(stream: TcpStream, handler: Responder) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     loop {
-        let request = Parsed::read(&mut stream).await?;
+        let request = HttpMessage::read(&mut stream).await?;
         let webhook = Webhook {
             id: request.header("webhook-id").to_owned(),
             attempt: request.header("queue-attempt").parse().ok(),
-            custom: request.header("x-queue").to_owned(),
+            custom_header: request.header("x-queue").to_owned(),
             body: request.body,
         };
         let (status, header) = handler(webhook).await;

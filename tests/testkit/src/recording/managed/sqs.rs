@@ -12,27 +12,27 @@ use trellis_types::{Seconds, TubeName};
 use trellis_wire::beanstalk::{self, Reply};
 
 use super::{
-    Place,
-    context::{Context, PATIENCE},
+    Environment,
+    context::{REQUEST_TIMEOUT, ScenarioContext},
     http::Request,
 };
 use crate::recording::connection::Connection;
 
-const POLL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Even and odd messages form two groups.
-const ORDERED: u64 = 6;
+const ORDERED_MESSAGES: u64 = 6;
 /// The message that becomes a dead letter.
-const POISON: u64 = ORDERED;
+const POISON_MESSAGE: u64 = ORDERED_MESSAGES;
 const RECEIVE_COUNT_MAX: u64 = 2;
 
 struct Client<'a, P> {
-    context: &'a Context<P>,
+    context: &'a ScenarioContext<P>,
     queue: String,
-    dead: String,
+    dead_letter_queue: String,
 }
 
 /// Plays in every fourth scenario. An error describes a response that the protocol does not allow.
-pub(super) async fn play<P: Place>(context: &Context<P>) -> Result<(), String> {
+pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
     if context.level < 3 || context.number % 4 != 1 {
         return Ok(());
     }
@@ -40,16 +40,16 @@ pub(super) async fn play<P: Place>(context: &Context<P>) -> Result<(), String> {
     let client = Client {
         context,
         queue: name("sqs"),
-        dead: name("sqs-dead"),
+        dead_letter_queue: name("sqs-dead"),
     };
     context.record(Event::Ballast {
-        messages: ORDERED + 1,
+        messages: ORDERED_MESSAGES + 1,
     });
     client.send_ordered().await?;
     client.receive_ordered().await?;
     client.redrive().await?;
     client.reserve_poison().await?;
-    for queue in [&client.dead, &client.queue] {
+    for queue in [&client.dead_letter_queue, &client.queue] {
         client
             .call(
                 "DeleteQueue",
@@ -69,32 +69,42 @@ fn number(value: &Value) -> Option<u64> {
     value.as_str()?.parse().ok()
 }
 
-impl<P: Place> Client<'_, P> {
+impl<P: Environment> Client<'_, P> {
     /// Repeats a request until it succeeds, or is refused with the error type `allowed`.
-    async fn call(&self, action: &str, form: Value, allowed: &str) -> Result<Value, String> {
+    async fn call(
+        &self,
+        action: &str,
+        payload: Value,
+        allowed_error: &str,
+    ) -> Result<Value, String> {
         loop {
-            let response = self.context.repeat(&Request::sqs(action).json(&form)).await;
+            let response = self
+                .context
+                .send_retrying(&Request::sqs(action).json(&payload))
+                .await;
             match response.body["__type"]
                 .as_str()
-                .and_then(|it| it.split_once('#'))
+                .and_then(|error_type| error_type.split_once('#'))
             {
                 // Memory is short for a while.
-                Some((_, "RequestThrottled")) => sleep(POLL).await,
-                Some((_, kind)) if kind == allowed => return Ok(response.body),
+                Some((_, "RequestThrottled")) => sleep(POLL_INTERVAL).await,
+                Some((_, kind)) if kind == allowed_error => return Ok(response.body),
                 _ if response.status == 200 => return Ok(response.body),
-                _ => return Err(format!("{action} {form} was refused: {}", response.body)),
+                _ => return Err(format!("{action} {payload} was refused: {}", response.body)),
             }
         }
     }
 
-    async fn set(&self, name: &str, value: String) -> Result<(), String> {
-        let form = json!({"QueueUrl": self.queue, "Attributes": {name: value}});
-        self.call("SetQueueAttributes", form, "").await.map(drop)
+    async fn set_attribute(&self, name: &str, value: String) -> Result<(), String> {
+        let payload = json!({"QueueUrl": self.queue, "Attributes": {name: value}});
+        self.call("SetQueueAttributes", payload, "").await.map(drop)
     }
 
-    async fn set_receive_count(&self, max: u64) -> Result<(), String> {
-        let policy = json!({"deadLetterTargetArn": arn(&self.dead), "maxReceiveCount": max});
-        self.set("RedrivePolicy", policy.to_string()).await
+    async fn set_max_receive_count(&self, max: u64) -> Result<(), String> {
+        let policy =
+            json!({"deadLetterTargetArn": arn(&self.dead_letter_queue), "maxReceiveCount": max});
+        self.set_attribute("RedrivePolicy", policy.to_string())
+            .await
     }
 
     async fn backlog(&self, queue: &str) -> Result<u64, String> {
@@ -115,14 +125,14 @@ impl<P: Place> Client<'_, P> {
 
     /// Returns the sequence number.
     async fn send(&self, message: u64) -> Result<Value, String> {
-        let form = json!({
+        let payload = json!({
             "QueueUrl": self.queue,
             "MessageBody": message.to_string(),
             "MessageGroupId": (message % 2).to_string(),
             "MessageDeduplicationId": message.to_string(),
             "MessageAttributes": {"copy": {"DataType": "Number", "StringValue": message.to_string()}},
         });
-        Ok(self.call("SendMessage", form, "").await?["SequenceNumber"].take())
+        Ok(self.call("SendMessage", payload, "").await?["SequenceNumber"].take())
     }
 
     async fn check_duplicate(&self, message: u64, first: &Value) -> Result<(), String> {
@@ -136,7 +146,7 @@ impl<P: Place> Client<'_, P> {
 
     /// The first message of each group is delayed, and the others are not.
     async fn send_ordered(&self) -> Result<(), String> {
-        for queue in [&self.dead, &self.queue] {
+        for queue in [&self.dead_letter_queue, &self.queue] {
             let attributes =
                 json!({"FifoQueue": "true", "DelaySeconds": "2", "VisibilityTimeout": "2"});
             self.call(
@@ -146,9 +156,9 @@ impl<P: Place> Client<'_, P> {
             )
             .await?;
         }
-        for message in 0..ORDERED {
+        for message in 0..ORDERED_MESSAGES {
             if message == 2 {
-                self.set("DelaySeconds", 0.to_string()).await?;
+                self.set_attribute("DelaySeconds", 0.to_string()).await?;
             }
             self.check_duplicate(message, &self.send(message).await?)
                 .await?;
@@ -158,7 +168,7 @@ impl<P: Place> Client<'_, P> {
 
     /// Returns the messages with their numbers.
     async fn receive(&self, visibility: u32) -> Result<Vec<(u64, Value)>, String> {
-        let form = json!({
+        let payload = json!({
             "QueueUrl": self.queue,
             "MaxNumberOfMessages": 2 + self.context.number % 3,
             "VisibilityTimeout": visibility,
@@ -166,7 +176,7 @@ impl<P: Place> Client<'_, P> {
             "AttributeNames": ["All"],
             "MessageAttributeNames": ["All"],
         });
-        let response = self.call("ReceiveMessage", form, "").await?;
+        let response = self.call("ReceiveMessage", payload, "").await?;
         let check = |message: &Value| {
             let copies = [
                 &message["MessageAttributes"]["copy"]["StringValue"],
@@ -189,16 +199,16 @@ impl<P: Place> Client<'_, P> {
     }
 
     async fn receive_ordered(&self) -> Result<(), String> {
-        let mut seen = BTreeSet::new();
+        let mut received = BTreeSet::new();
         while self.backlog(&self.queue).await? > 0 {
             let mut entries = Vec::new();
             for (number, message) in self.receive(2).await? {
-                if number >= 2 && !seen.contains(&(number - 2)) {
+                if number >= 2 && !received.contains(&(number - 2)) {
                     return Err(format!(
-                        "SQS message {number} overtook an earlier one; received so far: {seen:?}"
+                        "SQS message {number} overtook an earlier one; received so far: {received:?}"
                     ));
                 }
-                seen.insert(number);
+                received.insert(number);
                 entries.push(
                     json!({"Id": number.to_string(), "ReceiptHandle": message["ReceiptHandle"]}),
                 );
@@ -213,29 +223,30 @@ impl<P: Place> Client<'_, P> {
                 .await?;
             }
         }
-        match seen.len() as u64 {
-            ORDERED => Ok(()),
-            _ => Err(format!("SQS messages were lost; received: {seen:?}")),
+        match received.len() as u64 {
+            ORDERED_MESSAGES => Ok(()),
+            _ => Err(format!("SQS messages were lost; received: {received:?}")),
         }
     }
 
     /// Lets a message die, and returns it with a move task.
     async fn redrive(&self) -> Result<(), String> {
-        self.set_receive_count(RECEIVE_COUNT_MAX).await?;
-        let sequence_number = self.send(POISON).await?;
-        while self.backlog(&self.dead).await? == 0 {
+        self.set_max_receive_count(RECEIVE_COUNT_MAX).await?;
+        let sequence_number = self.send(POISON_MESSAGE).await?;
+        while self.backlog(&self.dead_letter_queue).await? == 0 {
             for (found, message) in self.receive(0).await? {
                 let count = number(&message["Attributes"]["ApproximateReceiveCount"]);
-                if found != POISON || count.is_none_or(|count| count > RECEIVE_COUNT_MAX) {
+                if found != POISON_MESSAGE || count.is_none_or(|count| count > RECEIVE_COUNT_MAX) {
                     return Err(format!(
                         "an SQS message was deleted or should be dead: {message}"
                     ));
                 }
             }
         }
-        self.check_duplicate(POISON, &sequence_number).await?;
-        self.set_receive_count(1_000).await?;
-        let source = json!({"SourceArn": arn(&self.dead)});
+        self.check_duplicate(POISON_MESSAGE, &sequence_number)
+            .await?;
+        self.set_max_receive_count(1_000).await?;
+        let source = json!({"SourceArn": arn(&self.dead_letter_queue)});
         // An earlier try may have started it.
         self.call(
             "StartMessageMoveTask",
@@ -248,13 +259,13 @@ impl<P: Place> Client<'_, P> {
                 .call("ListMessageMoveTasks", source.clone(), "")
                 .await?;
             match tasks["Results"][0]["Status"].as_str() {
-                Some("RUNNING") => sleep(POLL).await,
+                Some("RUNNING") => sleep(POLL_INTERVAL).await,
                 Some("COMPLETED") => break,
                 _ => return Err(format!("a move task did not complete: {tasks}")),
             }
         }
         match (
-            self.backlog(&self.dead).await?,
+            self.backlog(&self.dead_letter_queue).await?,
             self.backlog(&self.queue).await?,
         ) {
             (0, 1) => Ok(()),
@@ -268,15 +279,21 @@ impl<P: Place> Client<'_, P> {
     async fn reserve_poison(&self) -> Result<(), String> {
         let reserve = async || {
             let mut connection =
-                Connection::open(&self.context.shared.place, self.context.next_node())
+                Connection::open(&self.context.shared.environment, self.context.next_node())
                     .await
                     .ok()?;
             connection
-                .watch(&[TubeName::parse(self.queue.as_bytes()).ok()?], PATIENCE)
+                .watch(
+                    &[TubeName::parse(self.queue.as_bytes()).ok()?],
+                    REQUEST_TIMEOUT,
+                )
                 .await
                 .ok()?;
             match connection
-                .ask(beanstalk::Request::ReserveWithTimeout(Seconds(1)), PATIENCE)
+                .request(
+                    beanstalk::Request::ReserveWithTimeout(Seconds(1)),
+                    REQUEST_TIMEOUT,
+                )
                 .await
             {
                 Ok(Reply::Reserved { body, .. }) => Some(body),
@@ -285,13 +302,13 @@ impl<P: Place> Client<'_, P> {
         };
         loop {
             match reserve().await {
-                Some(body) if body == POISON.to_string() => return Ok(()),
+                Some(body) if body == POISON_MESSAGE.to_string() => return Ok(()),
                 Some(body) => {
                     return Err(format!(
                         "a beanstalkd worker got the SQS message as {body:?}"
                     ));
                 }
-                None => sleep(POLL).await,
+                None => sleep(POLL_INTERVAL).await,
             }
         }
     }

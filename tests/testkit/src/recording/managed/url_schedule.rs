@@ -15,21 +15,21 @@ use trellis_checker::history::managed::Event;
 use trellis_types::SCHEDULE_QUEUE_PREFIX;
 
 use super::{
-    Endpoint, Place, Responder,
-    context::Context,
+    Endpoint, Environment, Responder,
+    context::ScenarioContext,
     http::{Request, number},
 };
 
 const CHANGES: u32 = 24;
 /// The number of changes between two runs. A run also follows every unacknowledged change.
 const CHANGES_PER_RUN: u32 = 6;
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The body and the URL of each message's first delivery, by message ID. Both are numbered by their change.
 type Deliveries = Arc<Mutex<BTreeMap<String, (Option<u32>, u32)>>>;
 
 struct Schedule<'a, P> {
-    context: &'a Context<P>,
+    context: &'a ScenarioContext<P>,
     path: String,
     /// The schedule's own queue, encoded for a path.
     queue: String,
@@ -39,7 +39,7 @@ struct Schedule<'a, P> {
     receivers: JoinSet<()>,
 }
 
-pub(super) async fn play<P: Place>(context: &Context<P>) -> Result<(), String> {
+pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
     // Earlier releases do not make these changes atomically.
     if context.level < 3 || context.number % 4 != 1 {
         return Ok(());
@@ -53,10 +53,10 @@ pub(super) async fn play<P: Place>(context: &Context<P>) -> Result<(), String> {
         deliveries: Deliveries::default(),
         receivers: JoinSet::new(),
     };
-    let create = schedule.prepare(0)?.header("if-none-match", "*");
-    context.expect(create, &["conflict"]).await?;
+    let create = schedule.prepare_change(0)?.header("if-none-match", "*");
+    context.expect_ok(create, &["conflict"]).await?;
     for change in 1..=CHANGES {
-        let response = context.once(&schedule.prepare(change)?).await;
+        let response = context.send_once(&schedule.prepare_change(change)?).await;
         let acknowledged = response.is_some_and(|response| response.status < 300);
         context.record(Event::UrlChanged {
             change,
@@ -68,14 +68,14 @@ pub(super) async fn play<P: Place>(context: &Context<P>) -> Result<(), String> {
         if !acknowledged || change.is_multiple_of(CHANGES_PER_RUN) {
             schedule.run(change).await?;
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
     schedule.delete().await
 }
 
-impl<P: Place> Schedule<'_, P> {
+impl<P: Environment> Schedule<'_, P> {
     /// Starts the receiver of a change and returns the request that makes the change.
-    fn prepare(&mut self, change: u32) -> Result<Request, String> {
+    fn prepare_change(&mut self, change: u32) -> Result<Request, String> {
         let deliveries = self.deliveries.clone();
         let handler: Responder = Arc::new(move |webhook| {
             let body = serde_json::from_slice(&webhook.body).ok();
@@ -83,30 +83,30 @@ impl<P: Place> Schedule<'_, P> {
             deliveries.entry(webhook.id).or_insert((body, change));
             Box::pin(async { (200, None) })
         });
-        let Endpoint { url, serve } = (self.context.shared.place.endpoint(handler))
+        let Endpoint { url, serve } = (self.context.shared.environment.endpoint(handler))
             .map_err(|error| format!("cannot start a webhook receiver: {error}"))?;
         self.receivers.spawn(serve);
-        let form = json!({"cron": "@yearly", "paused": true, "url": url, "body": change});
+        let payload = json!({"cron": "@yearly", "paused": true, "url": url, "body": change});
         self.urls.push(url);
-        Ok(Request::new("PUT", &self.path).json(&form))
+        Ok(Request::new("PUT", &self.path).json(&payload))
     }
 
     /// The change whose body the schedule has now.
-    async fn stored(&self) -> Result<u32, String> {
+    async fn stored_change(&self) -> Result<u32, String> {
         let request = Request::new("GET", &self.path);
-        let schedule = self.context.expect(request, &[]).await?.body;
+        let schedule = self.context.expect_ok(request, &[]).await?.body;
         number(&schedule["body"]).ok_or_else(|| format!("a schedule has a wrong body: {schedule}"))
     }
 
     /// The scheduler must complete an interrupted change without a further request.
     async fn wait_for_url(&self) -> Result<(), String> {
         loop {
-            let expected = self.urls.get(self.stored().await? as usize);
+            let expected = self.urls.get(self.stored_change().await? as usize);
             let queue = self.context.get(&self.queue, "").await?;
             if expected.is_some_and(|url| queue["consumer"]["url"] == *url) {
                 return Ok(());
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -114,7 +114,7 @@ impl<P: Place> Schedule<'_, P> {
         let request = Request::new("POST", &format!("{}/run", self.path))
             .header("idempotency-key", &format!("run-{change}"));
         self.context.record(Event::Ballast { messages: 1 });
-        let run = self.context.expect(request, &[]).await?.body;
+        let run = self.context.expect_ok(request, &[]).await?.body;
         let id = (run["id"].as_str()).ok_or_else(|| format!("a run sent no message: {run}"))?;
         let delivery = || {
             let deliveries = self.deliveries.lock();
@@ -124,11 +124,11 @@ impl<P: Place> Schedule<'_, P> {
         let (body, url) = loop {
             match delivery() {
                 Some(delivery) => break delivery,
-                None => sleep(POLL).await,
+                None => sleep(POLL_INTERVAL).await,
             }
         };
         let body = body.ok_or_else(|| format!("message {id} of a schedule has a wrong body"))?;
-        let stored = self.stored().await?;
+        let stored = self.stored_change().await?;
         self.context.record(Event::UrlRun { body, url, stored });
         Ok(())
     }
@@ -136,10 +136,10 @@ impl<P: Place> Schedule<'_, P> {
     async fn delete(self) -> Result<(), String> {
         // A delivery may be repeated until it is settled, so the receivers are needed until then.
         while self.context.get(&self.queue, "/stats").await?["backlog"] != 0 {
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         let request = Request::new("DELETE", &self.path);
         let codes = ["schedule_not_found", "conflict"];
-        self.context.expect(request, &codes).await.map(drop)
+        self.context.expect_ok(request, &codes).await.map(drop)
     }
 }

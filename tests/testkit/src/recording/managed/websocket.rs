@@ -8,23 +8,23 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Place, http::Request};
+use super::{Environment, http::Request};
 
 const TEXT: u8 = 0x81;
 const CLOSE: u8 = 0x88;
 const MASKED: u8 = 0x80;
 const GOING_AWAY: u16 = 1001;
 
-pub(super) struct WebSocket<P: Place>(BufReader<P::Stream>);
+pub(super) struct WebSocket<P: Environment>(BufReader<P::Stream>);
 
-impl<P: Place> WebSocket<P> {
-    pub(super) async fn open(place: &P, node: usize) -> Option<Self> {
+impl<P: Environment> WebSocket<P> {
+    pub(super) async fn open(environment: &P, node: usize) -> Option<Self> {
         let request = Request::new("GET", "work")
             .header("connection", "upgrade")
             .header("upgrade", "websocket")
             .header("sec-websocket-version", "13")
             .header("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
-        let (response, stream) = request.send(place, node).await.ok()?;
+        let (response, stream) = request.send(environment, node).await.ok()?;
         (response.status == 101).then_some(Self(stream))
     }
 

@@ -21,8 +21,8 @@ use trellis_types::{Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{self, Reply};
 
 use super::{
-    Place,
-    context::{Context, PATIENCE, RETRY_PAUSE, Task},
+    Environment,
+    context::{DeliveryPlan, REQUEST_TIMEOUT, RETRY_PAUSE, ScenarioContext},
     history::WORKER_NAME,
     http::{Request, messages, number},
     websocket::WebSocket,
@@ -36,23 +36,27 @@ const WAIT_S: u32 = 2;
 /// Deliveries or batches in one session.
 const SESSION_LENGTH: usize = 3;
 /// Short, so that a worker reaches a healthy node before its lease ends.
-const SETTLE_PATIENCE: Duration = Duration::from_millis(700);
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long a worker keeps its connection open to let a delivery time out.
-const HANG: Duration = Duration::from_secs(2 * LONG_TIMEOUT_S as u64);
+const HANG_DURATION: Duration = Duration::from_secs(2 * LONG_TIMEOUT_S as u64);
 
 /// Works until it is cancelled.
-pub(super) async fn work<P: Place>(context: Arc<Context<P>>, consumer: Consumer, worker: usize) {
+pub(super) async fn run_worker<P: Environment>(
+    context: Arc<ScenarioContext<P>>,
+    consumer: Consumer,
+    worker: usize,
+) {
     let mut sessions = JoinSet::new();
     for session in worker * 1_000_000.. {
         let (context, node) = (context.clone(), context.next_node());
         sessions.spawn(async move {
             match consumer {
-                Consumer::Beanstalk => reserve(&context, node).await,
-                Consumer::Batch => batches(&context, node, session).await,
-                _ => pull(&context, node, session).await,
+                Consumer::Beanstalk => beanstalk_session(&context, node).await,
+                Consumer::Batch => batch_session(&context, node, session).await,
+                _ => pull_session(&context, node, session).await,
             }
         });
-        let _ = timeout(PATIENCE, sessions.join_next()).await;
+        let _ = timeout(REQUEST_TIMEOUT, sessions.join_next()).await;
         sleep(RETRY_PAUSE).await;
     }
 }
@@ -74,29 +78,33 @@ fn took_effect(response: &Value, lease: &Value) -> bool {
     response["results"][lease.as_str().unwrap_or_default()]["status"] == "done"
 }
 
-async fn pull<P: Place>(context: &Arc<Context<P>>, mut node: usize, session: usize) -> Option<()> {
+async fn pull_session<P: Environment>(
+    context: &Arc<ScenarioContext<P>>,
+    mut node: usize,
+    session: usize,
+) -> Option<()> {
     let shared = &context.shared;
     let timeout_s = session.is_multiple_of(3).then_some(LONG_TIMEOUT_S);
-    let mut form = json!({"max": 1 + session % 4, "wait_s": WAIT_S});
+    let mut payload = json!({"max": 1 + session % 4, "wait_s": WAIT_S});
     if let Some(seconds) = timeout_s {
-        form["timeout_s"] = seconds.into();
+        payload["timeout_s"] = seconds.into();
     }
     let mut request = Request::queue("POST", &context.scenario.queue, "/pull")
-        .json(&form)
+        .json(&payload)
         .header("trellis-worker", WORKER_NAME);
     let idempotent = session.is_multiple_of(2);
     if idempotent {
         request = request.header("idempotency-key", &context.name(session));
     }
-    let (from, mut granting) = (shared.now(), shared.nodes.get(node));
+    let (from, mut granting_node) = (shared.now(), shared.nodes.get(node));
     let mut result = request
-        .send(&shared.place, node)
+        .send(&shared.environment, node)
         .await
         .map(|(response, _)| response);
     if idempotent && !result.as_ref().is_ok_and(|response| response.status < 500) {
-        (node, granting) = (context.next_node(), None);
+        (node, granting_node) = (context.next_node(), None);
         result = request
-            .send(&shared.place, node)
+            .send(&shared.environment, node)
             .await
             .map(|(response, _)| response);
     }
@@ -106,20 +114,20 @@ async fn pull<P: Place>(context: &Arc<Context<P>>, mut node: usize, session: usi
     }
     let mut leases = JoinSet::new();
     for message in messages(&response.body) {
-        let mut task = context.delivered(Delivery {
+        let mut plan = context.on_delivered(Delivery {
             timeout_s,
-            ..delivery(message, Consumer::Lease, from, granting)
+            ..delivery(message, Consumer::Lease, from, granting_node)
         });
-        task.slow &= timeout_s.is_some();
-        let node = if task.delivery.is_multiple_of(3) {
+        plan.slow &= timeout_s.is_some();
+        let node = if plan.delivery.is_multiple_of(3) {
             context.next_node()
         } else {
             node
         };
-        leases.spawn(hold(
+        leases.spawn(process_lease(
             context.clone(),
             node,
-            task,
+            plan,
             message["lease_id"].clone(),
         ));
     }
@@ -127,52 +135,65 @@ async fn pull<P: Place>(context: &Arc<Context<P>>, mut node: usize, session: usi
     Some(())
 }
 
-async fn hold<P: Place>(context: Arc<Context<P>>, node: usize, task: Task, lease: Value) {
-    let request = |form| Request::queue("POST", &context.scenario.queue, "/settle").json(&form);
-    let named = json!([{"lease_id": lease}]);
-    sleep(task.work).await;
-    if task.slow {
+async fn process_lease<P: Environment>(
+    context: Arc<ScenarioContext<P>>,
+    node: usize,
+    plan: DeliveryPlan,
+    lease: Value,
+) {
+    let request =
+        |payload| Request::queue("POST", &context.scenario.queue, "/settle").json(&payload);
+    let lease_list = json!([{"lease_id": lease}]);
+    sleep(plan.work_time).await;
+    if plan.slow {
         let from = context.shared.now();
         let working = sleep(Duration::from_secs((TIMEOUT_S + 1).into()));
         let response = context
-            .repeat_from(&request(json!({"extend": named})), node, SETTLE_PATIENCE)
+            .send_retrying_from(
+                &request(json!({"extend": lease_list})),
+                node,
+                SETTLE_TIMEOUT,
+            )
             .await;
         if took_effect(&response.body, &lease) {
             context.record(Event::Extended {
-                delivery: task.delivery,
+                delivery: plan.delivery,
                 from,
             });
             working.await;
         }
     }
-    let form = match task.action {
+    let payload = match plan.action {
         Action::Ack => json!({"ack": [lease]}),
-        Action::Fail => json!({"fail": named}),
-        Action::Release => json!({"release": [{"lease_id": lease, "delay_s": task.delivery % 2}]}),
-        Action::Reject => json!({"dead": named}),
-        _ => return context.handled(&task, Action::Abandon),
+        Action::Fail => json!({"fail": lease_list}),
+        Action::Release => json!({"release": [{"lease_id": lease, "delay_s": plan.delivery % 2}]}),
+        Action::Reject => json!({"dead": lease_list}),
+        _ => return context.on_handled(&plan, Action::Abandon),
     };
-    context.handled(&task, task.action);
+    context.on_handled(&plan, plan.action);
     let response = context
-        .repeat_from(&request(form), node, SETTLE_PATIENCE)
+        .send_retrying_from(&request(payload), node, SETTLE_TIMEOUT)
         .await;
     if took_effect(&response.body, &lease) {
-        context.confirmed(&task);
+        context.on_confirmed(&plan);
     }
 }
 
-async fn reserve<P: Place>(context: &Context<P>, node: usize) -> Option<()> {
+async fn beanstalk_session<P: Environment>(
+    context: &ScenarioContext<P>,
+    node: usize,
+) -> Option<()> {
     let shared = &context.shared;
-    let mut connection = Connection::open(&shared.place, node).await.ok()?;
+    let mut connection = Connection::open(&shared.environment, node).await.ok()?;
     let tube = TubeName::parse(context.scenario.queue.as_bytes()).ok()?;
     connection.watch(&[tube], FOREVER).await.ok()?;
     for _ in 0..SESSION_LENGTH {
         let from = shared.now();
         let request = beanstalk::Request::ReserveWithTimeout(Seconds(WAIT_S));
-        let Reply::Reserved { job, body } = connection.ask(request, FOREVER).await.ok()? else {
+        let Reply::Reserved { job, body } = connection.request(request, FOREVER).await.ok()? else {
             break;
         };
-        let task = context.delivered(Delivery {
+        let plan = context.on_delivered(Delivery {
             consumer: Consumer::Beanstalk,
             from,
             node: shared.nodes.get(node).cloned(),
@@ -182,9 +203,9 @@ async fn reserve<P: Place>(context: &Context<P>, node: usize) -> Option<()> {
             failures: None,
             timeout_s: None,
         });
-        sleep(task.work).await;
-        let action = without_reject(task.action);
-        context.handled(&task, action);
+        sleep(plan.work_time).await;
+        let action = without_reject(plan.action);
+        context.on_handled(&plan, action);
         let request = match action {
             Action::Ack => beanstalk::Request::Delete(job),
             Action::Fail => beanstalk::Request::Release {
@@ -194,13 +215,13 @@ async fn reserve<P: Place>(context: &Context<P>, node: usize) -> Option<()> {
             },
             Action::Crash => return None,
             Action::Abandon => {
-                sleep(HANG).await;
+                sleep(HANG_DURATION).await;
                 break;
             }
             _ => break,
         };
-        match connection.ask(request, FOREVER).await.ok()? {
-            Reply::Deleted | Reply::Released => context.confirmed(&task),
+        match connection.request(request, FOREVER).await.ok()? {
+            Reply::Deleted | Reply::Released => context.on_confirmed(&plan),
             _ => break,
         }
     }
@@ -208,7 +229,7 @@ async fn reserve<P: Place>(context: &Context<P>, node: usize) -> Option<()> {
         .send(&[beanstalk::Request::Quit], FOREVER)
         .await
         .ok()?;
-    connection.closed().await;
+    connection.wait_until_closed().await;
     Some(())
 }
 
@@ -220,9 +241,13 @@ fn without_reject(action: Action) -> Action {
     }
 }
 
-async fn batches<P: Place>(context: &Context<P>, node: usize, session: usize) -> Option<()> {
+async fn batch_session<P: Environment>(
+    context: &ScenarioContext<P>,
+    node: usize,
+    session: usize,
+) -> Option<()> {
     let shared = &context.shared;
-    let mut socket = WebSocket::open(&shared.place, node).await?;
+    let mut socket = WebSocket::open(&shared.environment, node).await?;
     let mut from = shared.now();
     let (queue, wait_ms) = (&context.scenario.queue, session % 2 * 200);
     socket
@@ -233,39 +258,39 @@ async fn batches<P: Place>(context: &Context<P>, node: usize, session: usize) ->
             break;
         };
         let receive = |message: &Value| {
-            let task = context.delivered(delivery(
+            let plan = context.on_delivered(delivery(
                 message,
                 Consumer::Batch,
                 from,
                 shared.nodes.get(node),
             ));
-            (task, message["lease_id"].clone())
+            (plan, message["lease_id"].clone())
         };
-        let tasks: Vec<_> = messages(&batch).iter().map(receive).collect();
-        let Some((first, _)) = tasks.first() else {
+        let plans: Vec<_> = messages(&batch).iter().map(receive).collect();
+        let Some((first, _)) = plans.first() else {
             sleep(5 * RETRY_PAUSE).await;
             break;
         };
-        sleep(first.work).await;
+        sleep(first.work_time).await;
         // These actions affect the whole batch.
-        let mut actions = tasks.iter().map(|(task, _)| task.action);
-        let whole = actions
+        let mut actions = plans.iter().map(|(plan, _)| plan.action);
+        let batch_action = actions
             .find(|action| matches!(action, Action::Crash | Action::Abandon | Action::Release));
-        for (task, _) in &tasks {
-            context.handled(task, whole.unwrap_or(without_reject(task.action)));
+        for (plan, _) in &plans {
+            context.on_handled(plan, batch_action.unwrap_or(without_reject(plan.action)));
         }
-        match whole {
+        match batch_action {
             Some(Action::Crash) => return None,
             Some(Action::Abandon) => {
-                sleep(HANG).await;
+                sleep(HANG_DURATION).await;
                 break;
             }
             Some(_) => break,
             None => {}
         }
-        let retry: Vec<_> = tasks
+        let retry: Vec<_> = plans
             .iter()
-            .filter(|(task, _)| task.action != Action::Ack)
+            .filter(|(plan, _)| plan.action != Action::Ack)
             .map(|(_, lease)| lease)
             .collect();
         from = shared.now();
@@ -273,9 +298,9 @@ async fn batches<P: Place>(context: &Context<P>, node: usize, session: usize) ->
             .send(&json!({"batch": batch["batch"], "retry": retry}))
             .await?;
         let response = socket.receive(FOREVER).await.unwrap_or_default();
-        for (task, lease) in &tasks {
+        for (plan, lease) in &plans {
             if took_effect(&response, lease) {
-                context.confirmed(task);
+                context.on_confirmed(plan);
             }
         }
         if response["results"].is_null() {

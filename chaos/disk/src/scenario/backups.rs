@@ -1,0 +1,230 @@
+//! Power cuts while a backup is saved, and while one is restored: at every write, sync and new name.
+
+use std::{
+    net::Ipv4Addr,
+    path::Path,
+    process::{Child, Stdio},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use serde_json::{Map, Value};
+use trellis_testkit::process::{LaunchConfig, NodeProcess, clean_command, free_base_port};
+use trellis_tests::Client;
+use trellis_types::TubeName;
+
+use super::{Outcome, ScenarioContext, wait_until};
+use crate::Mount;
+
+/// What a program asks of a disk that changes something there.
+const OPERATIONS: [&str; 3] = ["write", "sync", "create"];
+
+/// How long a command may take until it meets its power cut, or ends.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+const JOB_COUNT: u64 = 30;
+
+/// A node on an ordinary disk, and a disk whose power goes.
+struct BackupFixture<'a> {
+    context: &'a ScenarioContext,
+    node: NodeProcess,
+    disk: Mount,
+    /// On the ordinary disk.
+    backup_path: String,
+    random: StdRng,
+}
+
+impl BackupFixture<'_> {
+    fn spawn(&self, args: &[&str]) -> Result<Child> {
+        let mut command = clean_command(&self.context.config.trellis_program);
+        command
+            .args(args)
+            .env("TRELLIS_ADDR", format!("http://{}", self.node.launch.admin))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        Ok(command.spawn()?)
+    }
+
+    /// What it says, as JSON, and its exit code.
+    fn run_command(&self, args: &[&str]) -> Result<(i32, Value)> {
+        let output = self.spawn(args)?.wait_with_output()?;
+        let response = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
+            Value::String(String::from_utf8_lossy(&output.stderr).into_owned())
+        });
+        Ok((output.status.code().unwrap_or(-1), response))
+    }
+
+    /// Runs a command until it has done so many operations; then the power goes. `false` if it came to its end
+    /// before that.
+    fn run_with_power_cut(&mut self, args: &[&str], operation: &str, after: u64) -> Result<bool> {
+        let hang_rule = format!("on {operation} hang 3600 after={after} times=1");
+        self.disk.send(&hang_rule)?;
+        let mut child = self.spawn(args)?;
+        let mut has_exited = false;
+        wait_until("a power cut, or the end", TIMEOUT, || {
+            has_exited = child.try_wait()?.is_some();
+            Ok(has_exited || self.disk.rule_hits()? > 0)
+        })?;
+        let was_cut = self.disk.rule_hits()? > 0;
+        if was_cut {
+            let sync_mode = ["names strict", "names journal"][self.random.random_range(0..2)];
+            self.disk.send(sync_mode)?;
+            let keep = ["nothing", "prefix", "pages"][self.random.random_range(0..3)];
+            let names = ["nothing", "prefix"][self.random.random_range(0..2)];
+            let seed: u32 = self.random.random();
+            // First, because the cut ends the hang and the process must not go on after it.
+            child.kill()?;
+            self.disk
+                .send(&format!("cut keep={keep} names={names} seed={seed}"))?;
+        }
+        self.disk.send("off all")?;
+        let status = child.wait()?;
+        ensure!(was_cut || status.success(), "{args:?}: {status}");
+        Ok(was_cut)
+    }
+}
+
+/// There is a whole backup under its name, or none; and a whole node, or none, and the next restore makes one.
+pub(super) fn power_cuts(context: &ScenarioContext) -> Result<Outcome> {
+    let dir = tempfile::TempDir::with_prefix("trellis-backups-")?;
+    let path_of = |name: &str| dir.path().join(name);
+    let mut node = NodeProcess::new(LaunchConfig::at(
+        Ipv4Addr::LOCALHOST,
+        free_base_port()?,
+        &context.config.trellis_program,
+        "trellis-0".to_owned(),
+        path_of("node"),
+    ));
+    node.start()?;
+    node.wait_until_serving(TIMEOUT)?;
+    let mut client = Client::for_tube(node.launch.clients, &TubeName::parse(b"kept")?)?;
+    for job in 0..JOB_COUNT {
+        client.put(&format!("{job}").repeat(100), 0)?;
+    }
+    let mut fixture = BackupFixture {
+        context,
+        node,
+        disk: Mount::spawn(
+            &context.config.disk_program,
+            &path_of("mounted"),
+            &path_of("disk"),
+            false,
+        )?,
+        backup_path: path_of("jobs.trellis").display().to_string(),
+        random: StdRng::seed_from_u64(context.args.seed),
+    };
+    let backup = fixture.backup_path.clone();
+    let (code, response) = fixture.run_command(&["backup", "save", &backup, "--json"])?;
+    ensure!(code == 0, "{response}");
+
+    let mut outcome = Outcome {
+        checked_history: None,
+        faults: Vec::new(),
+        figures: Map::new(),
+        failures: Vec::new(),
+    };
+    let saves = cut_at_each_operation(
+        &mut fixture,
+        path_of("mounted").as_path(),
+        save_with_power_cut,
+    )?;
+    let restores = cut_at_each_operation(
+        &mut fixture,
+        path_of("mounted").as_path(),
+        restore_with_power_cut,
+    )?;
+    for (command, (cuts, complete)) in [("save", saves), ("restore", restores)] {
+        context.log(format!(
+            "{command}: {cuts} power cuts, {complete} behind its end"
+        ));
+        outcome = outcome
+            .figure(&format!("{command}_power_cuts"), cuts)
+            .figure(&format!("{command}_whole"), complete)
+            .require(cuts > 2, format!("only {cuts} power cuts hit `{command}`"));
+    }
+    Ok(outcome)
+}
+
+/// Does it again and again, each time some operations longer, until it comes to its end. How often the power was cut,
+/// and how often all was there already.
+fn cut_at_each_operation(
+    fixture: &mut BackupFixture<'_>,
+    disk: &Path,
+    attempt: fn(&mut BackupFixture<'_>, &Path, &str, u64) -> Result<Option<bool>>,
+) -> Result<(u64, u64)> {
+    let (mut cuts, mut complete) = (0, 0);
+    // Ten rounds are all of them; fewer leave some out.
+    let step = u64::from(10 / fixture.context.args.rounds.clamp(1, 10));
+    for operation in OPERATIONS {
+        let mut after = 0;
+        loop {
+            let dir = disk.join(format!("{operation}-{after}"));
+            let attempt = attempt(fixture, &dir, operation, after);
+            let attempt = attempt.with_context(|| format!("{operation} {after}"))?;
+            // What is left would make the disk slower, and be in the way.
+            let _ = std::fs::remove_dir_all(&dir);
+            // Otherwise the next power cut could bring it back.
+            fixture.disk.send("sync")?;
+            match attempt {
+                None => break,
+                Some(was_complete) => {
+                    cuts += 1;
+                    complete += u64::from(was_complete);
+                }
+            }
+            // A restore writes thousands of times, most of them one large file.
+            after += step.max(after / 10);
+        }
+    }
+    Ok((cuts, complete))
+}
+
+/// `None` if it came to its end; else whether the backup was there.
+fn save_with_power_cut(
+    fixture: &mut BackupFixture<'_>,
+    dir: &Path,
+    operation: &str,
+    after: u64,
+) -> Result<Option<bool>> {
+    std::fs::create_dir_all(dir)?;
+    fixture.disk.send("sync")?;
+    let file = dir.join("jobs.trellis").display().to_string();
+    if !fixture.run_with_power_cut(&["backup", "save", &file], operation, after)? {
+        return Ok(None);
+    }
+    if !Path::new(&file).exists() {
+        return Ok(Some(false));
+    }
+    let (code, response) = fixture.run_command(&["backup", "verify", &file, "--json"])?;
+    ensure!(code == 0, "a power cut left half a backup: {response}");
+    ensure!(response["jobs"] == JOB_COUNT, "{response}");
+    Ok(Some(true))
+}
+
+/// The same of a node.
+fn restore_with_power_cut(
+    fixture: &mut BackupFixture<'_>,
+    dir: &Path,
+    operation: &str,
+    after: u64,
+) -> Result<Option<bool>> {
+    let (backup, data_dir) = (fixture.backup_path.clone(), dir.display().to_string());
+    let restore = ["restore", &backup, "--json", "--data-dir", &data_dir];
+    if !fixture.run_with_power_cut(&restore, operation, after)? {
+        return Ok(None);
+    }
+    let (code, second_response) = fixture.run_command(&restore)?;
+    let was_complete = match code {
+        0 => false,
+        1 => true,
+        _ => bail!("restored again: {code}: {second_response}"),
+    };
+    let (code, response) = fixture.run_command(&["recover", "--json", "--data-dir", &data_dir])?;
+    ensure!(
+        code == 0 && response["jobs"] == JOB_COUNT,
+        "{code}: {response}; the second restore said {second_response}"
+    );
+    Ok(Some(was_complete))
+}

@@ -1,0 +1,217 @@
+//! A disk without room.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Result, bail};
+use bytes::Bytes;
+use trellis_checker::history::NodeEvent;
+use trellis_tests::Client;
+use trellis_types::{JobId, Priority, Seconds, TubeName};
+use trellis_wire::beanstalk::{Reply, Request};
+
+use super::{
+    Outcome, ScenarioContext,
+    cluster::{Cluster, NODES},
+    result::FaultRecord,
+    sync_error::{heal_and_restart, post},
+    wait_until, workload,
+};
+
+/// Below so many free bytes a node's disk counts as low.
+const LOW_THRESHOLD_BYTES: u64 = 32 * 1024 * 1024;
+
+/// What is left of a disk that is low.
+const FREE_BYTES: u64 = 16 * 1024 * 1024;
+
+/// What lies on it besides, so that the mark is not a share of next to nothing.
+const BALLAST_BYTES: u64 = 256 * 1024 * 1024;
+
+/// How long the cluster may take to refuse puts, and to take them again.
+const REACTION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a node that lacks room may take to end.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What a put is answered.
+fn put(address: SocketAddr, body: &'static [u8]) -> Result<Reply> {
+    let mut client = Client::for_tube(address, &TubeName::parse(b"full")?)?;
+    Ok(client.request(&Request::Put {
+        priority: Priority(0),
+        delay: Seconds(0),
+        ttr: Seconds(60),
+        body: Bytes::from_static(body),
+    })?)
+}
+
+/// A job of our own.
+fn put_job(address: SocketAddr) -> Result<JobId> {
+    match put(address, b"to be deleted")? {
+        Reply::Inserted(job) => Ok(job),
+        other => bail!("a put was answered {other:?}"),
+    }
+}
+
+fn delete(address: SocketAddr, job: JobId) -> Result<Reply> {
+    let mut client = Client::for_tube(address, &TubeName::parse(b"full")?)?;
+    Ok(client.request(&Request::Delete(job))?)
+}
+
+/// The disks of both followers run low and get room again. Who looks on here puts jobs of its own, so nothing else is
+/// recorded; a recorded load meets the same in `make chaos STORY=disk-low`.
+pub(super) fn low_space(context: &ScenarioContext) -> Result<Outcome> {
+    let mut config = context.config.clone();
+    config.settings = vec![
+        format!("disk_low_bytes={LOW_THRESHOLD_BYTES}"),
+        "disk_low_percent=90".to_owned(),
+    ];
+    let cluster = Cluster::start(config)?;
+    let leader = cluster.leader(&[0, 1, 2])?;
+    // A single node that is low on space would be excluded, and puts would continue.
+    let (low_nodes, healthy) = ([(leader + 1) % NODES, (leader + 2) % NODES], leader);
+    let mut jobs = Vec::new();
+    for _ in 0..3 {
+        jobs.push(put_job(cluster.client_address(healthy))?);
+    }
+
+    for low_node in low_nodes {
+        std::fs::File::create(cluster.disk(low_node).path().join("ballast"))?
+            .set_len(BALLAST_BYTES)?;
+        let used = cluster.disk(low_node).send("room all")?["used"].as_u64();
+        let capacity = used.unwrap_or_default() + FREE_BYTES;
+        cluster.disk(low_node).send(&format!("room {capacity}"))?;
+    }
+    let start = Instant::now();
+    let refused_after = wait_until("puts to be refused", REACTION_TIMEOUT, || {
+        Ok(put(cluster.client_address(healthy), b"refused?")? == Reply::OutOfMemory)
+    })?;
+    let mut put_replies = Vec::new();
+    for node in 0..NODES {
+        put_replies.push(put(cluster.client_address(node), b"refused?")?);
+    }
+    let mut delete_replies = Vec::new();
+    for (node, job) in jobs.into_iter().enumerate() {
+        delete_replies.push(delete(cluster.client_address(node), job)?);
+    }
+    let status = cluster.status(healthy)?.to_string();
+
+    for low_node in low_nodes {
+        cluster.disk(low_node).send("room all")?;
+    }
+    let duration = start.elapsed();
+    let accepted_after = wait_until("puts to be taken again", REACTION_TIMEOUT, || {
+        match put(cluster.client_address(healthy), b"taken?")? {
+            Reply::Inserted(job) => {
+                Ok(delete(cluster.client_address(healthy), job)? == Reply::Deleted)
+            }
+            _ => Ok(false),
+        }
+    })?;
+    context.log(format!(
+        "puts refused after {refused_after:?}, taken again after {accepted_after:?}; meanwhile puts: {put_replies:?}, deletes: {delete_replies:?}"
+    ));
+    let fault = FaultRecord {
+        fault: 30,
+        kind: context.name.to_owned(),
+        with: None,
+        seen: format!("{FREE_BYTES} bytes free"),
+        nodes: low_nodes.map(Cluster::name).to_vec(),
+        from: 0,
+        to: duration.as_nanos() as u64,
+        gap_ms: 0,
+    };
+    let outcome = Outcome {
+        checked_history: None,
+        faults: vec![fault],
+        figures: serde_json::Map::new(),
+        failures: Vec::new(),
+    };
+    Ok(outcome
+        .figure("refused_after_ms", refused_after.as_millis() as u64)
+        .figure("taken_again_after_ms", accepted_after.as_millis() as u64)
+        .require(
+            put_replies.iter().all(|reply| *reply == Reply::OutOfMemory),
+            format!("puts on the three nodes: {put_replies:?}"),
+        )
+        .require(
+            delete_replies.iter().all(|reply| *reply == Reply::Deleted),
+            format!("deletes on the three nodes: {delete_replies:?}"),
+        )
+        .require(
+            status.contains("disk"),
+            format!("the status says nothing of disks: {status}"),
+        ))
+}
+
+/// Nothing can be written to a part of a node's folder.
+pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
+    let mut cluster = Cluster::start(context.config.clone())?;
+    let args = &context.args;
+    let workload = workload::Workload::start(&cluster, context.name, args.seed, &args.profile, 3)?;
+    let mut exits = Vec::new();
+    for (subdir, on_leader) in [
+        ("log", true),
+        ("log", false),
+        ("state", false),
+        ("snapshots", true),
+    ] {
+        workload.wait_for_replies(&cluster, 200)?;
+        let leader = cluster.leader(&[0, 1, 2])?;
+        let node = if on_leader {
+            leader
+        } else {
+            (leader + 1) % NODES
+        };
+        for operation in ["write", "create"] {
+            let rule = format!("on {operation} fail ENOSPC path={subdir}/*");
+            cluster.disk(node).send(&rule)?;
+        }
+        let start = Instant::now();
+        wait_until("a write to fail", EXIT_TIMEOUT, || {
+            if subdir != "log" {
+                // What the state needs is written now and then; a snapshot needs it now.
+                let _ = post(cluster.admin_address(node), "/v1/snapshot");
+            }
+            Ok(cluster.disk(node).rule_hits()? > 0)
+        })?;
+        workload.record_node_event(node, NodeEvent::DiskFailed);
+        workload.record_fault_start(30, &format!("ENOSPC on {subdir}"), &[node]);
+        let status = cluster.wait_for_exit(node, EXIT_TIMEOUT);
+        let exited_after = start.elapsed();
+        let role = if on_leader { "leader" } else { "follower" };
+        match status {
+            Ok(status) => {
+                workload.record_node_event(node, NodeEvent::Killed);
+                let log = cluster.log(node);
+                let last_line = log.lines().last().unwrap_or_default().to_owned();
+                context.log(format!(
+                    "ENOSPC on {subdir} of the {role}: {status} after {exited_after:?}: {last_line}"
+                ));
+                exits.push((subdir, role, status.code(), last_line));
+                workload.wait_for_replies(&cluster, 100)?;
+                heal_and_restart(&mut cluster, &workload, node, 30)?;
+            }
+            Err(error) => {
+                context.log(format!("ENOSPC on {subdir} of the {role}: it goes on"));
+                cluster.disk(node).send("off all")?;
+                workload.record_node_event(node, NodeEvent::Started);
+                workload.record_fault_end(30, "room again", &[node]);
+                exits.push((subdir, role, None, format!("{error:#}")));
+            }
+        }
+    }
+    workload.wait_for_replies(&cluster, 100)?;
+    let mut outcome = Outcome::from_history(workload.finish_and_check(&cluster)?);
+    for (subdir, role, code, last_line) in exits {
+        outcome = outcome
+            .figure(&format!("{subdir}_{role}_exit_code"), code)
+            .figure(&format!("{subdir}_{role}_last_line"), last_line.clone())
+            .require(
+                code == Some(74),
+                format!("ENOSPC on {subdir} of the {role}: {code:?}: {last_line}"),
+            );
+    }
+    Ok(outcome)
+}

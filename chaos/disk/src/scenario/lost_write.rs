@@ -1,0 +1,94 @@
+//! A disk that says yes and did something else.
+
+use std::{fs, time::Duration};
+
+use anyhow::Result;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use rustix::process::Signal;
+use trellis_checker::history::NodeEvent;
+
+use super::{
+    Outcome, ScenarioContext,
+    cluster::{Cluster, NODES},
+    wait_until, workload,
+};
+
+/// How long a start may take to be refused.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A write of a follower's log is lost, or lands a page further on; the follower is killed and started again. It may
+/// not notice only if it is none the worse for it.
+pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
+    let mut random = StdRng::seed_from_u64(context.args.seed);
+    let mut cluster = Cluster::start(context.config.clone())?;
+    let args = &context.args;
+    let rounds = args.rounds.min(6);
+    let workload = workload::Workload::start(
+        &cluster,
+        context.name,
+        args.seed,
+        &args.profile,
+        u64::from(rounds),
+    )?;
+    let (mut refused_starts, mut successful_starts, mut error_lines) = (0, 0, Vec::new());
+    for round in 0..rounds {
+        workload.wait_for_replies(&cluster, 200)?;
+        let leader = cluster.leader(&[0, 1, 2])?;
+        let node = (leader + 1) % NODES;
+        let effect = ["lose", "misdirect"][round as usize % 2];
+        let rule = format!(
+            "on write {effect} path=log/*.segment times=1 after={}",
+            random.random_range(0..40)
+        );
+        cluster.disk(node).send(&rule)?;
+        wait_until("a write to go wrong", TIMEOUT, || {
+            Ok(cluster.disk(node).rule_hits()? > 0)
+        })?;
+        workload.record_fault_start(36, &rule, &[node]);
+        // Sound writes follow, so that it is no torn tail.
+        workload.wait_for_replies(&cluster, 200)?;
+        cluster.signal(node, Signal::KILL);
+        cluster.wait_for_exit(node, TIMEOUT)?;
+        workload.record_node_event(node, NodeEvent::Killed);
+        cluster.disk(node).send("off all")?;
+        cluster.start_node(node)?;
+        match cluster.wait_until_ready(&[node]) {
+            Ok(_) => successful_starts += 1,
+            Err(error) => {
+                let last_line = cluster
+                    .log(node)
+                    .lines()
+                    .last()
+                    .unwrap_or_default()
+                    .to_owned();
+                context.log(format!("{rule}: {last_line}"));
+                if cluster.wait_for_exit(node, TIMEOUT).is_err()
+                    && !last_line.starts_with("trellis: ")
+                {
+                    return Err(error);
+                }
+                refused_starts += 1;
+                error_lines.push(last_line);
+                // What the message says: an empty folder, and it joins anew.
+                for entry in fs::read_dir(cluster.disk(node).path())? {
+                    let path = entry?.path();
+                    match path.is_dir() {
+                        true => fs::remove_dir_all(path)?,
+                        false => fs::remove_file(path)?,
+                    }
+                }
+                cluster.start_node(node)?;
+                cluster.wait_until_ready(&[node])?;
+            }
+        }
+        workload.record_node_event(node, NodeEvent::Started);
+        workload.record_fault_end(36, &rule, &[node]);
+    }
+    workload.wait_for_replies(&cluster, 100)?;
+    let checked_history = workload.finish_and_check(&cluster)?;
+    Ok(Outcome::from_history(checked_history)
+        .figure("writes_gone_wrong", rounds)
+        .figure("starts_refused", refused_starts)
+        .figure("starts_none_the_worse", successful_starts)
+        .figure("lines", error_lines))
+}

@@ -1,0 +1,129 @@
+//! Power cuts.
+
+use std::thread;
+
+use anyhow::Result;
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
+use serde_json::json;
+use trellis_checker::history::NodeEvent;
+
+use super::{
+    Outcome, ScenarioContext,
+    cluster::{Cluster, NODES},
+    sync_error::post,
+    workload,
+};
+
+/// The power of `count` nodes goes at once, as often as asked for; what survives of unsynced bytes differs by round.
+pub(super) fn power_cuts(
+    context: &ScenarioContext,
+    count: usize,
+    profile: &str,
+) -> Result<Outcome> {
+    let mut random = StdRng::seed_from_u64(context.args.seed);
+    let mut cluster = Cluster::start(context.config.clone())?;
+    let args = &context.args;
+    let faults = u64::from(args.rounds);
+    let workload = workload::Workload::start(&cluster, context.name, args.seed, profile, faults)?;
+    let (mut bytes_lost, mut bytes_kept, mut entries_lost, mut slowest_ready_ms) = (0, 0, 0, 0);
+    for round in 1..=args.rounds {
+        workload.wait_for_replies(&cluster, 300)?;
+        let mut victims: Vec<usize> = (0..NODES).collect();
+        victims.shuffle(&mut random);
+        victims.truncate(count);
+        // So that something is under way when the power goes: a sync takes a moment, as it does on real disks.
+        for node in &victims {
+            cluster.disk(*node).send("on sync delay 15")?;
+        }
+        // Every other time a snapshot is being made, so that files and names are under way, too.
+        if round % 2 == 0 {
+            let sync_mode = ["names strict", "names journal"][round as usize / 2 % 2];
+            for node in &victims {
+                cluster.disk(*node).send(sync_mode)?;
+                let admin = cluster.admin_address(*node);
+                // It dies with its node.
+                thread::spawn(move || post(admin, "/v1/snapshot"));
+            }
+        }
+        workload.wait_for_replies(&cluster, random.random_range(10..40))?;
+        let keep_data = ["nothing", "prefix", "pages"][round as usize % 3];
+        let keep_entries = ["nothing", "prefix"][round as usize / 2 % 2];
+        let options = format!("keep={keep_data} names={keep_entries}");
+        let lost = cluster.cut_power(&victims, &options, random.random())?;
+        for node in &victims {
+            workload.record_node_event(*node, NodeEvent::Killed);
+        }
+        workload.record_fault_start(31, "power cut", &victims);
+        for lost in &lost {
+            bytes_lost += lost["bytes"].as_u64().unwrap_or_default();
+            bytes_kept += lost["bytes_kept"].as_u64().unwrap_or_default();
+            entries_lost += lost["names"].as_u64().unwrap_or_default();
+        }
+        victims.shuffle(&mut random);
+        for node in &victims {
+            cluster.start_node(*node)?;
+        }
+        let ready_after = cluster.wait_until_ready(&victims)?;
+        slowest_ready_ms = slowest_ready_ms.max(ready_after.as_millis() as u64);
+        for node in &victims {
+            workload.record_node_event(*node, NodeEvent::Started);
+        }
+        workload.record_fault_end(31, "power cut", &victims);
+        context.log(format!(
+            "round {round}: nodes {victims:?}, {options}: lost {}; ready after {} ms",
+            json!(lost),
+            ready_after.as_millis()
+        ));
+    }
+    workload.wait_for_replies(&cluster, 100)?;
+    let checked_history = workload.finish_and_check(&cluster)?;
+    Ok(Outcome::from_history(checked_history)
+        .figure("power_cuts", args.rounds)
+        .figure("nodes_at_once", count)
+        .figure("unsynced_bytes_lost", bytes_lost)
+        .figure("unsynced_bytes_that_survived", bytes_kept)
+        .figure("unsynced_names_lost", entries_lost)
+        .figure("slowest_ready_ms", slowest_ready_ms)
+        .require(
+            bytes_lost + entries_lost > 0,
+            "no power cut took anything: nothing was shown",
+        ))
+}
+
+/// Shows that the instrument sees what it is for: disks that lie about syncs lose acknowledged jobs in a power cut.
+pub(super) fn ignored_syncs(context: &ScenarioContext) -> Result<Outcome> {
+    let mut cluster = Cluster::start(context.config.clone())?;
+    let args = &context.args;
+    let workload = workload::Workload::start(&cluster, context.name, args.seed, &args.profile, 1)?;
+    workload.wait_for_replies(&cluster, 300)?;
+    let all_nodes: Vec<usize> = (0..NODES).collect();
+    for node in &all_nodes {
+        cluster.disk(*node).send("on sync lie")?;
+    }
+    workload.wait_for_replies(&cluster, 300)?;
+    let mut ignored_count = 0;
+    for node in &all_nodes {
+        ignored_count += cluster.disk(*node).rule_hits()?;
+    }
+    let losses = cluster.cut_power(&all_nodes, "keep=nothing", 1)?;
+    workload.record_fault_start(31, "power cut of disks that lied", &all_nodes);
+    for node in &all_nodes {
+        workload.record_node_event(*node, NodeEvent::Killed);
+        cluster.start_node(*node)?;
+    }
+    cluster.wait_until_ready(&all_nodes)?;
+    for node in &all_nodes {
+        workload.record_node_event(*node, NodeEvent::Started);
+    }
+    workload.wait_for_replies(&cluster, 100)?;
+    let checked_history = workload.finish_and_check(&cluster)?;
+    let first_violated = checked_history
+        .verdict
+        .first_violated()
+        .map(|invariant| format!("{invariant:?}"));
+    Ok(Outcome::from_history(checked_history)
+        .figure("lies", ignored_count)
+        .figure("lost", json!(losses))
+        .figure("found_broken", json!(first_violated))
+        .require(ignored_count > 0, "no sync lied"))
+}

@@ -1,0 +1,170 @@
+//! A disk that fails ends the node, in words and with a code of its own (I19).
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use trellis_checker::history::NodeEvent;
+
+use super::{
+    Outcome, ScenarioContext,
+    cluster::{Cluster, NODES},
+    wait_until, workload,
+};
+
+/// What a node ends with when its disk failed.
+const EXIT_DISK_FAILED: i32 = 74;
+
+/// How long a node may take to notice and to end.
+pub(super) const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What was seen of a node that stopped.
+pub(super) struct NodeExit {
+    pub(super) code: Option<i32>,
+    /// Its last line, and how often it said so.
+    pub(super) last_line: String,
+    pub(super) error_lines: usize,
+}
+
+/// Waits until a rule strikes, and then until the node has ended.
+pub(super) fn inject_and_wait_for_exit(
+    context: &ScenarioContext,
+    cluster: &mut Cluster,
+    workload: &workload::Workload,
+    node: usize,
+    fault: u32,
+    rule: &str,
+) -> Result<NodeExit> {
+    let hits_before = cluster.disk(node).rule_hits()?;
+    cluster.disk(node).send(rule)?;
+    let triggered = wait_until("the fault to strike", EXIT_TIMEOUT, || {
+        Ok(cluster.disk(node).rule_hits()? > hits_before)
+    });
+    if let Err(error) = triggered {
+        bail!("{error} ({rule})\n{}", cluster.log_tails());
+    }
+    workload.record_node_event(node, NodeEvent::DiskFailed);
+    workload.record_fault_start(fault, rule, &[node]);
+    let status = cluster.wait_for_exit(node, EXIT_TIMEOUT)?;
+    workload.record_node_event(node, NodeEvent::Killed);
+    let log = cluster.log(node);
+    let error_lines: Vec<&str> = log
+        .lines()
+        .filter(|line| line.starts_with("trellis: "))
+        .collect();
+    let exit = NodeExit {
+        code: status.code(),
+        last_line: log.lines().last().unwrap_or_default().to_owned(),
+        error_lines: error_lines.len(),
+    };
+    context.log(format!(
+        "{rule}: node {node} ended: {status}: {error_lines:#?}"
+    ));
+    Ok(exit)
+}
+
+/// Starts a node again and waits until it is ready.
+pub(super) fn heal_and_restart(
+    cluster: &mut Cluster,
+    workload: &workload::Workload,
+    node: usize,
+    fault: u32,
+) -> Result<()> {
+    cluster.disk(node).send("off all")?;
+    cluster.start_node(node)?;
+    cluster.wait_until_ready(&[node])?;
+    workload.record_node_event(node, NodeEvent::Started);
+    workload.record_fault_end(fault, "started again", &[node]);
+    Ok(())
+}
+
+impl NodeExit {
+    /// What is wrong with how it stopped.
+    pub(super) fn check(&self, outcome: Outcome, role: &str) -> Outcome {
+        let (code, last_line, error_lines) = (self.code, &self.last_line, self.error_lines);
+        outcome
+            .require(
+                code == Some(EXIT_DISK_FAILED),
+                format!("{role}: it ended with {code:?} instead of {EXIT_DISK_FAILED}"),
+            )
+            .require(
+                error_lines == 1 && last_line.starts_with("trellis: "),
+                format!(
+                    "{role}: {error_lines} lines instead of one at the end, the last: {last_line}"
+                ),
+            )
+    }
+}
+
+/// One fsync of the log fails and all later ones would succeed.
+pub(super) fn log_sync_error(context: &ScenarioContext) -> Result<Outcome> {
+    fail_on_leader_and_follower(context, "on sync fail EIO path=log/* times=1", false)
+}
+
+/// One fsync of the state fails.
+pub(super) fn state_sync_error(context: &ScenarioContext) -> Result<Outcome> {
+    fail_on_leader_and_follower(context, "on sync fail EIO path=state/* times=1", true)
+}
+
+fn fail_on_leader_and_follower(
+    context: &ScenarioContext,
+    rule: &str,
+    request_snapshot: bool,
+) -> Result<Outcome> {
+    let mut cluster = Cluster::start(context.config.clone())?;
+    let args = &context.args;
+    let workload = workload::Workload::start(&cluster, context.name, args.seed, &args.profile, 2)?;
+    let mut exits = Vec::new();
+    for on_leader in [true, false] {
+        workload.wait_for_replies(&cluster, 200)?;
+        let leader = cluster.leader(&[0, 1, 2])?;
+        let node = if on_leader {
+            leader
+        } else {
+            (leader + 1) % NODES
+        };
+        let admin = cluster.admin_address(node);
+        let snapshot_request = request_snapshot.then(|| {
+            std::thread::spawn(move || {
+                // The rule is there before the state is flushed for it.
+                std::thread::sleep(Duration::from_millis(200));
+                post(admin, "/v1/snapshot")
+            })
+        });
+        let exit = inject_and_wait_for_exit(context, &mut cluster, &workload, node, 27, rule)?;
+        if let Some(snapshot_request) = snapshot_request {
+            // Its node died meanwhile.
+            let _ = snapshot_request.join();
+        }
+        let replies_after = workload.wait_for_replies(&cluster, 50)?;
+        heal_and_restart(&mut cluster, &workload, node, 27)?;
+        exits.push((on_leader, exit, replies_after));
+    }
+    workload.wait_for_replies(&cluster, 100)?;
+    let mut outcome = Outcome::from_history(workload.finish_and_check(&cluster)?);
+    for (on_leader, exit, replies_after) in exits {
+        let role = if on_leader { "leader" } else { "follower" };
+        outcome = outcome
+            .figure(&format!("{role}_exit_code"), exit.code)
+            .figure(&format!("{role}_last_line"), exit.last_line.clone())
+            .figure(
+                &format!("{role}_50_answers_after_ms"),
+                replies_after.as_millis() as u64,
+            );
+        outcome = exit.check(outcome, role);
+    }
+    Ok(outcome)
+}
+
+/// An order to an admin port.
+pub(super) fn post(address: std::net::SocketAddr, path: &str) -> std::io::Result<String> {
+    use std::io::{Read, Write};
+    let mut stream = std::net::TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
+    stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+    write!(
+        stream,
+        "POST {path} HTTP/1.1\r\nHost: admin\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+    )?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
+}

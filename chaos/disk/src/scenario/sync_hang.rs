@@ -1,0 +1,89 @@
+//! A disk that hangs.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use trellis_checker::history::NodeEvent;
+
+use super::{
+    Outcome, ScenarioContext,
+    cluster::{Cluster, NODES},
+    sync_error::heal_and_restart,
+    wait_until, workload,
+};
+
+/// How long the disk hangs, in seconds.
+const HANG_SECONDS: u64 = 30;
+
+/// A leader whose log can't be written for so long hands leadership on (design 10.7: 2 s, and an election).
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(8);
+
+/// The leader's fsyncs hang for 30 s.
+pub(super) fn leader_sync_hangs(context: &ScenarioContext) -> Result<Outcome> {
+    let mut cluster = Cluster::start(context.config.clone())?;
+    let args = &context.args;
+    let workload = workload::Workload::start(&cluster, context.name, args.seed, &args.profile, 1)?;
+    workload.wait_for_replies(&cluster, 200)?;
+    let leader = cluster.leader(&[0, 1, 2])?;
+    let others: Vec<usize> = (0..NODES).filter(|node| *node != leader).collect();
+    let start = Instant::now();
+    cluster
+        .disk(leader)
+        .send(&format!("on sync hang {HANG_SECONDS} path=log/*"))?;
+    wait_until("a sync to hang", Duration::from_secs(10), || {
+        Ok(cluster.disk(leader).rule_hits()? > 0)
+    })?;
+    workload.record_fault_start(28, "fsync hangs", &[leader]);
+    let moved_after = wait_until(
+        "leadership to move",
+        TRANSFER_TIME_MAX + TRANSFER_TIME_MAX,
+        || {
+            let first_stats = trellis_tests::stats(cluster.client_address(others[0]));
+            let second_stats = trellis_tests::stats(cluster.client_address(others[1]));
+            let is_leader =
+                |stats: &std::io::Result<std::collections::BTreeMap<String, String>>| {
+                    stats.as_ref().is_ok_and(|stats_map| {
+                        stats_map.get("trellis-node") == stats_map.get("trellis-leader")
+                    })
+                };
+            Ok(is_leader(&first_stats) || is_leader(&second_stats))
+        },
+    )?;
+    let served_after = workload.wait_for_replies(&cluster, 100)?;
+    let unready_wait = wait_until(
+        "the node's health to be red",
+        Duration::from_secs(20),
+        || Ok(!cluster.is_ready(leader)),
+    )?;
+    let unready_after = start.elapsed();
+    context.log(format!(
+        "leadership moved after {moved_after:?}; 100 answers {served_after:?} later; not ready {unready_wait:?} later ({unready_after:?} after the first hang)"
+    ));
+    // A process whose thread hangs in the kernel is gone only when that lets go.
+    let status = cluster.wait_for_exit(leader, Duration::from_secs(HANG_SECONDS + 20))?;
+    let exited_after = start.elapsed();
+    workload.record_node_event(leader, NodeEvent::Killed);
+    let last_line = cluster
+        .log(leader)
+        .lines()
+        .last()
+        .unwrap_or_default()
+        .to_owned();
+    context.log(format!(
+        "node {leader} ended after {exited_after:?}: {status}: {last_line}"
+    ));
+    heal_and_restart(&mut cluster, &workload, leader, 28)?;
+    workload.wait_for_replies(&cluster, 100)?;
+    let checked_history = workload.finish_and_check(&cluster)?;
+    Ok(Outcome::from_history(checked_history)
+        .figure("hangs_s", HANG_SECONDS)
+        .figure("leadership_moved_after_ms", moved_after.as_millis() as u64)
+        .figure("not_ready_after_ms", unready_after.as_millis() as u64)
+        .figure("ended_after_ms", exited_after.as_millis() as u64)
+        .figure("ended_with", status.to_string())
+        .figure("last_line", last_line)
+        .require(
+            moved_after <= TRANSFER_TIME_MAX,
+            format!("leadership took {moved_after:?} to move"),
+        ))
+}

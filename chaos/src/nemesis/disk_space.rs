@@ -1,0 +1,106 @@
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use rand::{rngs::StdRng, seq::IndexedRandom as _};
+use trellis_checker::history::NodeEvent;
+
+use super::{InjectedFault, Nemesis};
+use crate::cluster::{Cluster, node_name, wait_until};
+
+/// The node says that its disk failed by this exit code.
+const EXIT_DISK_FAILED: i32 = 74;
+
+/// Free bytes that are below the mark and yet enough to go on.
+const LOW_FREE_BYTES: u64 = 48 << 20;
+
+/// How long the cluster may take to see that a disk is low, or no longer.
+const REACTION_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Waits until the leader says that puts are refused, or that they are not.
+fn wait_for_puts_refused(cluster: &mut Cluster, expected: bool) -> Result<()> {
+    wait_until(
+        REACTION_TIMEOUT,
+        "the cluster sees the room on its disks",
+        || {
+            let (leader, _) = cluster.current_leader().context("nobody leads")?;
+            let status = cluster.status(leader)?;
+            if status["puts_refused"] != expected {
+                bail!("puts_refused is {}", status["puts_refused"]);
+            }
+            Ok(())
+        },
+    )
+}
+
+/// The disks of a majority are low on space, so puts are refused. A single node would be excluded instead.
+#[derive(Debug, Default)]
+pub(super) struct LowDiskSpace {
+    nodes: Vec<usize>,
+}
+
+impl Nemesis for LowDiskSpace {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let members = cluster.members();
+        let majority = members.sample(random, members.len() / 2 + 1);
+        self.nodes = majority.copied().collect();
+        for node in &self.nodes {
+            cluster.volume(*node)?.fill(LOW_FREE_BYTES)?;
+        }
+        wait_for_puts_refused(cluster, true)?;
+        let names: Vec<_> = self.nodes.iter().map(|node| node_name(*node)).collect();
+        let observation = format!("{}: low on space, puts are refused", names.join(", "));
+        Ok(InjectedFault::new(self.nodes.clone(), observation))
+    }
+
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
+        for node in std::mem::take(&mut self.nodes) {
+            cluster.volume(node)?.remove_ballast()?;
+        }
+        wait_for_puts_refused(cluster, false)
+    }
+}
+
+/// A disk that is full before anybody could see it coming: the node must stop by itself.
+#[derive(Debug, Default)]
+pub(super) struct FullDisk {
+    node: Option<usize>,
+}
+
+impl Nemesis for FullDisk {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let node = cluster.leader_or_any(random)?;
+        self.node = Some(node);
+        let mut code = None;
+        // Room comes back when files are compacted; it is taken, too, until the node gives up.
+        wait_until(Duration::from_secs(40), "the node stops by itself", || {
+            cluster.volume(node)?.fill(0)?;
+            if cluster.node(node).is_alive() {
+                bail!("{} still lives", node_name(node));
+            }
+            code = cluster.node(node).exit_code();
+            Ok(())
+        })?;
+        cluster.record_event(node, NodeEvent::Killed);
+        if code != Some(EXIT_DISK_FAILED) {
+            bail!(
+                "{} ended with {code:?}, not {EXIT_DISK_FAILED}; it said:\n{}",
+                node_name(node),
+                cluster.node(node).log_tail(10)
+            );
+        }
+        let observation = format!(
+            "{} ended with exit code {EXIT_DISK_FAILED}",
+            node_name(node)
+        );
+        Ok(InjectedFault::new([node], observation))
+    }
+
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
+        let Some(node) = self.node.take() else {
+            return Ok(());
+        };
+        cluster.volume(node)?.remove_ballast()?;
+        cluster.start(node)?;
+        wait_for_puts_refused(cluster, false)
+    }
+}

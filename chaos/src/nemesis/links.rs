@@ -1,0 +1,89 @@
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Result, bail};
+use rand::{RngExt, rngs::StdRng};
+
+use super::{InjectedFault, Nemesis, OneShotNemesis};
+use crate::cluster::{Cluster, LinkSettings};
+
+/// All links between nodes.
+fn node_pairs(cluster: &Cluster) -> Vec<(usize, usize)> {
+    let members = cluster.all_members();
+    let all = members
+        .iter()
+        .flat_map(|one| members.iter().map(|other| (*one, *other)));
+    all.filter(|(one, other)| one < other).collect()
+}
+
+/// Delay and jitter on all links between nodes.
+#[derive(Debug)]
+pub(super) struct LinkDelay;
+
+impl Nemesis for LinkDelay {
+    fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let delay = Duration::from_millis(random.random_range(50..=200));
+        let jitter = Duration::from_millis(random.random_range(0..=300));
+        let settings = LinkSettings {
+            delay,
+            jitter,
+            bytes_per_second: None,
+        };
+        let pairs = node_pairs(cluster);
+        let links = cluster.links()?;
+        let bytes = || pairs.iter().map(|(a, b)| links.bytes(*a, *b)).sum::<u64>();
+        let bytes_before = bytes();
+        for (one, other) in &pairs {
+            links.set(*one, *other, settings);
+        }
+        // What went through from now on went late: nothing else carries it.
+        let deadline = Instant::now() + Duration::from_secs(5);
+        while bytes() == bytes_before {
+            if Instant::now() > deadline {
+                bail!("nothing goes over the slow links");
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+        let observation = format!("all links: {delay:?} and up to {jitter:?} more");
+        Ok(InjectedFault::new(cluster.members(), observation))
+    }
+
+    fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {
+        let pairs = node_pairs(cluster);
+        let links = cluster.links()?;
+        for (one, other) in pairs {
+            links.set(one, other, LinkSettings::default());
+        }
+        Ok(())
+    }
+
+    fn duration(&self) -> Duration {
+        Duration::from_secs(8)
+    }
+}
+
+/// All streams on a link are reset, on one link after the other.
+#[derive(Debug)]
+pub(super) struct LinkResets;
+
+impl OneShotNemesis for LinkResets {
+    fn run(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault> {
+        let pairs = node_pairs(cluster);
+        let links = cluster.links()?;
+        let mut streams_reset = 0;
+        for _ in 0..8 {
+            let (one, other) = pairs[random.random_range(0..pairs.len())];
+            streams_reset += links.reset_streams(one, other);
+            thread::sleep(Duration::from_millis(random.random_range(50..600)));
+        }
+        if streams_reset == 0 {
+            bail!("there was no stream to cut");
+        }
+        Ok(InjectedFault::new(
+            cluster.members(),
+            format!("{streams_reset} streams cut"),
+        ))
+    }
+}

@@ -1,0 +1,464 @@
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    thread,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+
+use anyhow::{Context as _, Error, Result};
+use rand::{SeedableRng as _, rngs::StdRng};
+use trellis_checker::{
+    Invariant, Verdict, check,
+    history::{self, FaultStage, Header, Nanos, Requirements, SECOND, managed::ManagedLoad},
+    workload::Profile,
+};
+use trellis_testkit::recording::Recording;
+
+use crate::{
+    cluster::{Cluster, READY_TIMEOUT, node_name},
+    nemesis::{Nemesis, NemesisKind},
+    result::{AckTimes, FaultRecord, RunResult, RunVerdict},
+    scenario::{Scenario, Step},
+};
+
+/// Load before the first act.
+const WARM_UP: Duration = Duration::from_secs(3);
+
+/// Calm behind each act, so that what it left behind shows.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// How long everything may take to drain.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How stories are told.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The program of the nodes.
+    pub binary: PathBuf,
+    /// The workload's profile.
+    pub profile: String,
+    /// Operations that must be acknowledged in each second in which there is somebody to do so.
+    pub rate_min: f64,
+    /// What of the source this is.
+    pub commit: String,
+    /// Where histories and logs of stories go that are not sound.
+    pub keep_dir: PathBuf,
+    /// Whether those of sound ones go there, too.
+    pub keep_all: bool,
+}
+
+/// Plays a story from its first node to the checker's word, with a line for each step.
+///
+/// # Errors
+///
+/// The place could not even be made. Whatever goes wrong after that is in the account.
+pub fn run_scenario(
+    scenario: &Scenario,
+    seed: u64,
+    settings: &Settings,
+    log: &mut dyn FnMut(&str),
+) -> Result<RunResult> {
+    let started_at = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+    let mut cluster = Cluster::launch(&settings.binary, scenario.setup())?;
+    let version = cluster.status(0)?["version"]
+        .as_str()
+        .unwrap_or("?")
+        .to_owned();
+    let history = cluster.work_dir().join("history.jsonl");
+    cluster.set_workload(start_workload(
+        &cluster, scenario, seed, settings, &history,
+    )?);
+    let mut run = ScenarioRun {
+        cluster,
+        random: StdRng::seed_from_u64(seed),
+        faults: Vec::new(),
+        outage_time: Duration::ZERO,
+        outage_replies: 0,
+        log,
+    };
+    let start = Instant::now();
+    let mut failures = Failures::default();
+    thread::sleep(WARM_UP);
+    for step in &scenario.steps {
+        if let Err(error) = run.run_step(step) {
+            failures.add(error);
+            break;
+        }
+    }
+    let duration = start.elapsed();
+    run.finish(&mut failures);
+    let verdict = check(history::read_file(&history)?)?;
+    let mut result = RunResult {
+        instrument: "chaos".to_owned(),
+        story: scenario.name.clone(),
+        balanced: scenario.load_balanced,
+        groups: scenario.setup().sharded,
+        managed: verdict.coverage.managed.clone(),
+        seed,
+        version: format!("{version} ({})", settings.commit),
+        at: started_at,
+        seconds: duration.as_secs_f64(),
+        outage_seconds: run.outage_time.as_secs_f64(),
+        outage_answers: run.outage_replies,
+        acknowledged: verdict.coverage.acknowledged,
+        unknown: verdict.coverage.unknown,
+        invariants: checked_invariants(scenario),
+        faults: run.faults,
+        verdict: RunVerdict::Sound,
+        why: Vec::new(),
+        kept: None,
+    };
+    let ack_times = AckTimes::from_history(&history)?;
+    for fault in &mut result.faults {
+        let affected: BTreeSet<String> = fault.nodes.iter().cloned().collect();
+        fault.gap_ms = ack_times.longest_gap(&affected, fault.from, fault.to) / 1_000_000;
+    }
+    set_verdict(&mut result, &verdict, failures, settings.rate_min);
+    if result.verdict != RunVerdict::Sound || settings.keep_all {
+        // A name may be as long as the story; a folder's may not.
+        let name: String = scenario.name.chars().take(100).collect();
+        let kept_dir = settings
+            .keep_dir
+            .join(format!("{name}-{seed}-{started_at}"));
+        run.cluster.copy_logs(&kept_dir)?;
+        fs::copy(&history, kept_dir.join("history.jsonl"))?;
+        result.kept = Some(kept_dir);
+    }
+    Ok(result)
+}
+
+/// What the checker decides of a story.
+fn checked_invariants(scenario: &Scenario) -> Vec<String> {
+    let sharded = Invariant::SHARDED.iter();
+    let sharded = sharded.filter(|_| scenario.setup().sharded);
+    let all = Invariant::CORE
+        .iter()
+        .chain(&Invariant::MANAGED)
+        .chain(sharded);
+    all.map(ToString::to_string).collect()
+}
+
+/// What went wrong beside the checker.
+#[derive(Debug, Default)]
+struct Failures {
+    /// A promise was broken in sight.
+    violations: Vec<String>,
+    /// A nemesis did nothing, or something else than it should.
+    inconclusive: Vec<String>,
+}
+
+impl Failures {
+    fn add(&mut self, step_error: StepError) {
+        match step_error {
+            StepError::Nemesis(error) => self.inconclusive.push(format!("{error:#}")),
+            StepError::Cluster(error) => self.violations.push(format!("{error:#}")),
+        }
+    }
+}
+
+/// Whose fault it is that an act did not end well.
+enum StepError {
+    Nemesis(Error),
+    Cluster(Error),
+}
+
+/// A story that is being told.
+struct ScenarioRun<'a> {
+    cluster: Cluster,
+    random: StdRng,
+    faults: Vec<FaultRecord>,
+    outage_time: Duration,
+    outage_replies: u64,
+    log: &'a mut dyn FnMut(&str),
+}
+
+impl ScenarioRun<'_> {
+    /// Breaks, waits, mends, and waits until all is well.
+    fn run_step(&mut self, step: &Step) -> Result<(), StepError> {
+        let start = Instant::now();
+        let replies_before = self.reply_count();
+        let mut outer = (step.outer.create)();
+        self.cluster.clear_affected();
+        let group = self.cluster.select_random_group(&mut self.random);
+        let fault_index = self.inject_fault(step.outer, outer.as_mut(), step.inner)?;
+        let mut inner = None;
+        let mut is_outage = step.is_outage();
+        if let Some(kind) = step.inner {
+            let mut nemesis = (kind.create)();
+            self.cluster.select_random_group(&mut self.random);
+            let fault_index = self.inject_fault(kind, nemesis.as_mut(), Some(step.outer))?;
+            // Each alone leaves a majority; which nodes the two have met is known only now.
+            is_outage |= !self.cluster.has_unaffected_majority();
+            thread::sleep(nemesis.duration());
+            let healed = nemesis.heal(&mut self.cluster, &mut self.random);
+            healed
+                .with_context(|| format!("{} ends", kind.name))
+                .map_err(StepError::Nemesis)?;
+            inner = Some(fault_index);
+        } else {
+            thread::sleep(outer.duration());
+        }
+        self.cluster.select_group(group);
+        let healed = outer.heal(&mut self.cluster, &mut self.random);
+        healed
+            .with_context(|| format!("{} ends", step.outer.name))
+            .map_err(StepError::Nemesis)?;
+        let ready_after = self
+            .cluster
+            .wait_until_ready(READY_TIMEOUT)
+            .map_err(StepError::Cluster)?;
+        let now = self.now();
+        for index in [Some(fault_index), inner].into_iter().flatten() {
+            self.faults[index].to = now;
+            let fault = &self.faults[index];
+            self.record_fault(fault, fault.to, FaultStage::End);
+        }
+        let replies = self.reply_count() - replies_before;
+        if is_outage {
+            self.outage_time += start.elapsed();
+            self.outage_replies += replies;
+        }
+        let rate = replies as f64 / start.elapsed().as_secs_f64();
+        let note = if is_outage { ", none demanded" } else { "" };
+        (self.log)(&format!(
+            "    all ready {:.1} s after the end; {rate:.0} answers a second meanwhile{note}",
+            ready_after.as_secs_f64()
+        ));
+        thread::sleep(SETTLE_TIME);
+        Ok(())
+    }
+
+    fn inject_fault(
+        &mut self,
+        kind: NemesisKind,
+        nemesis: &mut dyn Nemesis,
+        paired_with: Option<NemesisKind>,
+    ) -> Result<usize, StepError> {
+        // Stamped before: nothing of it may look like calm.
+        let from = self.now();
+        let injected = nemesis
+            .inject(&mut self.cluster, &mut self.random)
+            .with_context(|| format!("{} begins", kind.name))
+            .map_err(StepError::Nemesis)?;
+        self.cluster.mark_affected(&injected.nodes);
+        (self.log)(&format!("  {}: {}", kind.name, injected.observation));
+        let fault = FaultRecord {
+            fault: kind.fault_number,
+            kind: kind.name.to_owned(),
+            with: paired_with.map(|kind| kind.name.to_owned()),
+            seen: injected.observation,
+            nodes: injected.nodes.into_iter().map(node_name).collect(),
+            from,
+            to: Nanos::MAX,
+            gap_ms: 0,
+        };
+        self.record_fault(&fault, from, FaultStage::Begin);
+        self.faults.push(fault);
+        Ok(self.faults.len() - 1)
+    }
+
+    fn record_fault(&self, fault: &FaultRecord, time: Nanos, stage: FaultStage) {
+        // Beside what breaks nothing the checker is as strict as ever.
+        let harmless = NemesisKind::named(&fault.kind).is_some_and(|kind| kind.harmless);
+        if let Some(workload) = self.cluster.workload().filter(|_| !harmless) {
+            let nodes: Vec<_> = fault.nodes.iter().map(String::as_str).collect();
+            workload.record_nemesis_at(time, fault.fault, &fault.kind, &nodes, stage, true);
+        }
+    }
+
+    fn now(&self) -> Nanos {
+        self.cluster.workload().map_or(SECOND, Recording::now)
+    }
+
+    fn reply_count(&self) -> u64 {
+        self.cluster.workload().map_or(0, Recording::reply_count)
+    }
+
+    /// The load stops, everything drains, all nodes hold the same.
+    fn finish(&mut self, failures: &mut Failures) {
+        let has_no_failures = failures.violations.is_empty() && failures.inconclusive.is_empty();
+        if let Some(workload) = self.cluster.workload_mut() {
+            workload.stop();
+        }
+        if has_no_failures && let Err(error) = self.drain_and_compare() {
+            failures.violations.push(format!("{error:#}"));
+        }
+        if let Some(workload) = self.cluster.workload()
+            && let Err(error) = workload.finish()
+        {
+            failures.inconclusive.push(format!("the history: {error}"));
+        }
+    }
+
+    /// Everything drains, and all nodes hold the same.
+    fn drain_and_compare(&mut self) -> Result<()> {
+        self.cluster.wait_until_ready(READY_TIMEOUT)?;
+        let workload = self.cluster.workload().context("no load")?;
+        let drained = workload.drain(DRAIN_TIMEOUT);
+        (self.log)(&format!("  drained: {drained}"));
+        // One with a damaged folder may find that only now.
+        self.cluster.wait_until_ready(READY_TIMEOUT)?;
+        let digest = self
+            .cluster
+            .wait_for_equal_digests(READY_TIMEOUT)
+            .context("I11")?;
+        (self.log)(&format!("  all nodes hold {digest}"));
+        let non_members: Vec<_> = self
+            .cluster
+            .non_members()
+            .into_iter()
+            .map(node_name)
+            .collect();
+        let non_member_names: Vec<_> = non_members.iter().map(String::as_str).collect();
+        let workload = self.cluster.workload().context("no load")?;
+        workload
+            .record_final_states(&non_member_names, READY_TIMEOUT)
+            .map_err(Error::msg)
+    }
+}
+
+/// Starts the recorded clients.
+fn start_workload(
+    cluster: &Cluster,
+    scenario: &Scenario,
+    seed: u64,
+    settings: &Settings,
+    history: &Path,
+) -> Result<Recording> {
+    let kinds = scenario
+        .steps
+        .iter()
+        .flat_map(|step| [Some(step.outer), step.inner]);
+    let faults = kinds.flatten().filter(|kind| !kind.harmless).count();
+    let requirements = Requirements {
+        acknowledged: 100,
+        faults: faults as u64,
+        finals: cluster.all_members().len() as u64,
+    };
+    let tubes = Profile::named(&settings.profile)?.all_tubes();
+    let (groups, probe_tubes) = cluster.distribute_tubes(&tubes)?;
+    let header = Header {
+        commit: settings.commit.clone(),
+        groups,
+        errands: probe_tubes,
+        managed: Some(ManagedLoad {
+            concurrency: 8,
+            all_faults_known: false,
+        }),
+        ..Header::for_processes("chaos", seed, &settings.profile, requirements)
+    };
+    Ok(Recording::start_managed(
+        history,
+        header,
+        cluster.addresses(),
+        cluster.api_config()?,
+    )?)
+}
+
+/// The last word, from everything that was seen.
+fn set_verdict(result: &mut RunResult, verdict: &Verdict, failures: Failures, rate_min: f64) {
+    let findings = verdict.findings.iter().map(|finding| {
+        let slice = finding.slice.join("\n    ");
+        format!("{}: {}\n    {slice}", finding.invariant, finding.words)
+    });
+    let violations: Vec<_> = findings.chain(failures.violations).collect();
+    let mut inconclusive = failures.inconclusive;
+    // What ended early lacks what comes last; that is said already.
+    if inconclusive.is_empty() {
+        inconclusive.extend(verdict.rejected.iter().cloned());
+        let actual_rate = result.rate();
+        if actual_rate < rate_min {
+            inconclusive.push(format!(
+                "{actual_rate:.0} operations were acknowledged in a second; at least {rate_min:.0} are demanded"
+            ));
+        }
+    }
+    result.verdict = match (violations.is_empty(), inconclusive.is_empty()) {
+        (false, _) => RunVerdict::Broken,
+        (true, false) => RunVerdict::Rejected,
+        (true, true) => RunVerdict::Sound,
+    };
+    result.why = violations.into_iter().chain(inconclusive).collect();
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_checker::Finding;
+
+    use super::*;
+
+    fn run_verdict(verdict: &Verdict, failures: Failures, acknowledged: u64) -> RunVerdict {
+        let mut result = RunResult {
+            instrument: "chaos".to_owned(),
+            story: "kills".to_owned(),
+            balanced: false,
+            groups: false,
+            managed: Default::default(),
+            seed: 1,
+            version: String::new(),
+            at: 0,
+            seconds: 70.0,
+            outage_seconds: 10.0,
+            outage_answers: 0,
+            acknowledged,
+            unknown: 0,
+            invariants: Vec::new(),
+            faults: Vec::new(),
+            verdict: RunVerdict::Sound,
+            why: Vec::new(),
+            kept: None,
+        };
+        set_verdict(&mut result, verdict, failures, 500.0);
+        assert_eq!(result.why.is_empty(), result.verdict == RunVerdict::Sound);
+        result.verdict
+    }
+
+    fn checker_verdict(findings: Vec<Finding>) -> Verdict {
+        Verdict {
+            rejected: Vec::new(),
+            findings,
+            more: 0,
+            coverage: Default::default(),
+        }
+    }
+
+    #[test]
+    fn a_run_passes_only_with_no_violations_and_the_minimum_rate() {
+        let clean = checker_verdict(Vec::new());
+        let lost_job = Finding {
+            invariant: Invariant::I1,
+            at: 1,
+            words: "lost".to_owned(),
+            slice: Vec::new(),
+        };
+        assert_eq!(
+            run_verdict(&clean, Failures::default(), 30_000),
+            RunVerdict::Sound
+        );
+        assert_eq!(
+            run_verdict(&clean, Failures::default(), 29_000),
+            RunVerdict::Rejected,
+            "the run needs 500 operations per second for 60 seconds"
+        );
+        assert_eq!(
+            run_verdict(
+                &checker_verdict(vec![lost_job]),
+                Failures::default(),
+                30_000
+            ),
+            RunVerdict::Broken
+        );
+    }
+
+    #[test]
+    fn a_nemesis_error_is_inconclusive_and_a_cluster_error_fails_the_run() {
+        let clean = checker_verdict(Vec::new());
+        let mut failures = Failures::default();
+        failures.add(StepError::Nemesis(Error::msg("no packet was dropped")));
+        assert_eq!(run_verdict(&clean, failures, 30_000), RunVerdict::Rejected);
+        let mut failures = Failures::default();
+        failures.add(StepError::Cluster(Error::msg("node-1 is not ready")));
+        assert_eq!(run_verdict(&clean, failures, 30_000), RunVerdict::Broken);
+    }
+}

@@ -1,0 +1,372 @@
+use std::fmt;
+
+use anyhow::{Result, bail};
+use rand::{RngExt, rngs::StdRng};
+
+use crate::{
+    cluster::Setup,
+    nemesis::{NEMESIS_KINDS, NemesisKind},
+};
+
+/// One or two nemeses at a time.
+#[derive(Clone, Copy)]
+pub struct Step {
+    /// What is broken first and mended last.
+    pub outer: NemesisKind,
+    /// What is broken and mended meanwhile.
+    pub inner: Option<NemesisKind>,
+}
+
+impl Step {
+    /// Whether nobody can be served during it, or only slowly.
+    pub fn is_outage(&self) -> bool {
+        let disrupts = |kind: NemesisKind| kind.outage || kind.slow;
+        disrupts(self.outer) || self.inner.is_some_and(disrupts)
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.outer.name)?;
+        self.inner
+            .map_or(Ok(()), |inner| write!(formatter, "+{}", inner.name))
+    }
+}
+
+impl From<NemesisKind> for Step {
+    fn from(outer: NemesisKind) -> Self {
+        Self { outer, inner: None }
+    }
+}
+
+/// What is broken in one cluster, one act after the other, with calm between them.
+#[derive(Clone)]
+pub struct Scenario {
+    /// Its name; `--story` takes it.
+    pub name: String,
+    /// What happens.
+    pub steps: Vec<Step>,
+    /// Whether clients also come through HAProxy.
+    pub load_balanced: bool,
+    /// Whether it is told of two groups that share their tubes, whatever is broken.
+    pub sharded: bool,
+}
+
+/// What the name of such a story begins with.
+const GROUPS_PREFIX: &str = "groups:";
+
+/// Stories in which every nemesis has its turn. A name ending in `*` goes through HAProxy as well.
+const FIXED_SCENARIOS: &[(&str, &str)] = &[
+    (
+        "kills",
+        "kill-leader kill-both kill-leaders kill-two kill-all kill-follower",
+    ),
+    (
+        "freezes",
+        "freeze-leader freeze-follower freeze-leader-long",
+    ),
+    (
+        "partitions",
+        "silence-leader silence-follower deaf-leader mute-follower bridge peers-of-leader",
+    ),
+    ("clients*", "clients-of-node half-open kill-leader"),
+    ("slow", "loss delay cut narrow-install"),
+    ("snapshots", "install freeze-install kill-saving"),
+    (
+        "clocks",
+        "clock-leader clock-failover clock-strobe clock-pause",
+    ),
+    ("room", "disk-low disk-full"),
+    (
+        "disks",
+        "disk-slow sync-fails sync-hangs power-cut power-cut-all",
+    ),
+    ("flips", "flip-log flip-state flip-snapshot"),
+    ("folders", "torn-tail stale-disk folder-deleted"),
+    ("recovery", "recover kill-leader"),
+    ("members", "member-add member-remove member-returns"),
+    ("restarts*", "terminate-leader drain rolling-restart moved"),
+    (
+        "groups",
+        "kill-majority cut-groups kill-host freeze-apart place-tube rolling-restart",
+    ),
+];
+
+/// The lean ones: minutes are too long for every commit.
+const SHORT_SCENARIOS: &[(&str, &str)] = &[
+    ("short-kill", "kill-leader+bridge"),
+    ("short-freeze", "freeze-leader+kill-follower"),
+    ("short-silence*", "silence-leader"),
+    ("short-groups", "kill-host+place-tube"),
+];
+
+impl Scenario {
+    /// All stories that together hold every nemesis.
+    pub fn fixed() -> Vec<Self> {
+        FIXED_SCENARIOS
+            .iter()
+            .filter_map(Self::from_table_row)
+            .collect()
+    }
+
+    /// Those that tell enough for a commit.
+    pub fn short() -> Vec<Self> {
+        SHORT_SCENARIOS
+            .iter()
+            .filter_map(Self::from_table_row)
+            .collect()
+    }
+
+    /// The story of that name; otherwise acts joined by `,`, each of them a nemesis or two of them joined
+    /// by `+`, and `*` at the end for clients behind a balancer: as
+    /// [`Self::drawn`] names its stories. With `groups:` before any of these it is told of two groups.
+    ///
+    /// # Errors
+    ///
+    /// There is none; the message names those there are.
+    pub fn named(name: &str) -> Result<Self> {
+        let predefined = Self::fixed().into_iter().chain(Self::short());
+        if let Some(scenario) = predefined
+            .into_iter()
+            .find(|scenario| scenario.name == name)
+        {
+            return Ok(scenario);
+        }
+        if let Some(base_name) = name.strip_prefix(GROUPS_PREFIX) {
+            return Ok(Self {
+                name: name.to_owned(),
+                sharded: true,
+                ..Self::named(base_name)?
+            });
+        }
+        let steps_spec = name.trim_end_matches('*');
+        let Some(steps) = steps_spec.split(',').map(parse_step).collect() else {
+            let scenarios: Vec<_> = Self::fixed().into_iter().map(|fixed| fixed.name).collect();
+            let kinds: Vec<_> = NEMESIS_KINDS.iter().map(|kind| kind.name).collect();
+            bail!(
+                "--story is {name:?}; allowed are {}, and each of {} (or two of these, A+B, or several such, A+B,C+D; \
+                 with * at the end through HAProxy as well, with {GROUPS_PREFIX} before it with two groups of nodes)",
+                scenarios.join(", "),
+                kinds.join(", ")
+            )
+        };
+        let scenario = Self {
+            name: name.to_owned(),
+            steps,
+            load_balanced: name.ends_with('*'),
+            sharded: false,
+        };
+        let setup = scenario.setup();
+        if setup.small_volumes && setup.faulty_disks {
+            bail!(
+                "--story is {name:?}: a disk is a small one or a treacherous one; allowed is one of both kinds in a story"
+            );
+        }
+        Ok(scenario)
+    }
+
+    /// What [`Self::named`] makes the same acts of, also if its own name says nothing of them.
+    fn to_spec(&self) -> String {
+        let steps: Vec<_> = self.steps.iter().map(Step::to_string).collect();
+        let prefix = if self.sharded { GROUPS_PREFIX } else { "" };
+        let suffix = if self.load_balanced { "*" } else { "" };
+        format!("{prefix}{}{suffix}", steps.join(","))
+    }
+
+    /// Two at a time, drawn by chance: `acts` pairs. Its name is what it spells, so that it can be told
+    /// again.
+    pub fn random(step_count: usize, random: &mut StdRng) -> Self {
+        let nestable: Vec<NemesisKind> = NEMESIS_KINDS
+            .iter()
+            .copied()
+            .filter(|kind| kind.nestable)
+            .collect();
+        let mut scenario = Self {
+            name: String::new(),
+            steps: Vec::new(),
+            load_balanced: random.random_bool(0.3),
+            sharded: random.random_bool(0.2),
+        };
+        while scenario.steps.len() < step_count {
+            let outer = NEMESIS_KINDS[random.random_range(0..NEMESIS_KINDS.len())];
+            let inner = nestable[random.random_range(0..nestable.len())];
+            // What ends by itself is over before anything else could begin.
+            let has_duration = !(outer.create)().duration().is_zero();
+            // A disk is a small one or a treacherous one.
+            let setup = scenario.setup().union(outer.setup);
+            let storage_is_compatible = !(setup.small_volumes && setup.faulty_disks);
+            let kill_is_allowed = !(outer.unkillable && inner.kills);
+            // When all have died, time is set from wall clocks (design 4); what comes of it while
+            // those are wrong is no promise.
+            let clocks_are_safe = !(outer.setup.fake_clocks && inner.kills);
+            if has_duration
+                && storage_is_compatible
+                && kill_is_allowed
+                && clocks_are_safe
+                && !outer.outage
+                && outer.name != inner.name
+            {
+                scenario.steps.push(Step {
+                    outer,
+                    inner: Some(inner),
+                });
+            }
+        }
+        scenario.name = scenario.to_spec();
+        scenario
+    }
+
+    /// What it needs.
+    pub fn setup(&self) -> Setup {
+        let kinds = self
+            .steps
+            .iter()
+            .flat_map(|step| [Some(step.outer), step.inner])
+            .flatten();
+        let base = Setup {
+            load_balanced: self.load_balanced,
+            sharded: self.sharded,
+            ..Setup::default()
+        };
+        kinds.fold(base, |setup, kind| setup.union(kind.setup))
+    }
+
+    fn from_table_row((name, steps): &(&str, &str)) -> Option<Self> {
+        Some(Self {
+            name: name.trim_end_matches('*').to_owned(),
+            steps: steps.split(' ').map(parse_step).collect::<Option<_>>()?,
+            load_balanced: name.ends_with('*'),
+            sharded: false,
+        })
+    }
+}
+
+fn parse_step(text: &str) -> Option<Step> {
+    match text.split_once('+') {
+        None => NemesisKind::named(text).map(Step::from),
+        Some((outer, inner)) => Some(Step {
+            outer: NemesisKind::named(outer)?,
+            inner: Some(NemesisKind::named(inner)?),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use rand::SeedableRng as _;
+
+    use super::*;
+
+    #[test]
+    fn the_fixed_scenarios_cover_every_nemesis() {
+        let covered: BTreeSet<&str> = Scenario::fixed()
+            .iter()
+            .flat_map(|scenario| scenario.steps.iter().map(|step| step.outer.name))
+            .collect();
+        let all: BTreeSet<&str> = NEMESIS_KINDS.iter().map(|kind| kind.name).collect();
+        assert_eq!(covered, all);
+        assert_eq!(Scenario::fixed().len(), FIXED_SCENARIOS.len());
+        assert_eq!(Scenario::short().len(), SHORT_SCENARIOS.len());
+    }
+
+    #[test]
+    fn the_same_seed_generates_the_same_scenario() {
+        let generate = |seed| {
+            let mut random = StdRng::seed_from_u64(seed);
+            Scenario::random(20, &mut random).name
+        };
+        assert_eq!(generate(4_711), generate(4_711));
+        assert_ne!(generate(4_711), generate(4_712));
+    }
+
+    #[test]
+    fn a_scenario_can_be_parsed_from_its_spec() {
+        let mut random = StdRng::seed_from_u64(1);
+        let (mut balanced, mut groups) = (0, 0);
+        for _ in 0..50 {
+            let generated = Scenario::random(3, &mut random);
+            let parsed = Scenario::named(&generated.name).unwrap();
+            assert_eq!(parsed.name, generated.name);
+            assert_eq!(parsed.to_spec(), generated.name);
+            assert_eq!(
+                parsed.load_balanced, generated.load_balanced,
+                "{}",
+                generated.name
+            );
+            assert_eq!(parsed.sharded, generated.sharded, "{}", generated.name);
+            balanced += usize::from(parsed.load_balanced);
+            groups += usize::from(parsed.sharded);
+        }
+        assert!((1..50).contains(&balanced), "{balanced} of 50 balanced");
+        assert!((1..50).contains(&groups), "{groups} of 50 of two groups");
+
+        for scenario in Scenario::fixed().into_iter().chain(Scenario::short()) {
+            let parsed = Scenario::named(&scenario.to_spec()).unwrap();
+            assert_eq!(parsed.to_spec(), scenario.to_spec(), "{}", scenario.name);
+        }
+    }
+
+    #[test]
+    fn any_scenario_can_run_with_two_groups() {
+        for name in ["kills", "short-silence", "kill-leader+bridge,drain*"] {
+            let unsharded = Scenario::named(name).unwrap();
+            let sharded = Scenario::named(&format!("{GROUPS_PREFIX}{name}")).unwrap();
+            assert!(
+                sharded.setup().sharded && !unsharded.setup().sharded,
+                "{name}"
+            );
+            assert_eq!(
+                sharded.to_spec(),
+                format!("{GROUPS_PREFIX}{}", unsharded.to_spec())
+            );
+        }
+        assert!(Scenario::named("groups").unwrap().setup().sharded);
+    }
+
+    #[test]
+    fn an_unknown_scenario_is_rejected_with_the_valid_names() {
+        for name in [
+            "pairs-1",
+            "",
+            "kill-leader,",
+            "kill-leader+",
+            "bridge+kill-leader+bridge",
+        ] {
+            let error = Scenario::named(name).err().expect(name).to_string();
+            assert!(
+                error.contains(&format!("{name:?}; allowed are kills,")),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn random_pairs_kill_no_node_during_a_sync_hang_or_clock_fault() {
+        let killing_kinds: Vec<_> = NEMESIS_KINDS
+            .iter()
+            .filter(|kind| kind.nestable && kind.kills)
+            .collect();
+        assert_eq!(
+            killing_kinds.len(),
+            4,
+            "the number of nestable nemeses that kill"
+        );
+        let mut clock_faults = 0;
+        for seed in 0..100 {
+            let mut random = StdRng::seed_from_u64(seed);
+            for step in Scenario::random(20, &mut random).steps {
+                let inner = step.inner.unwrap();
+                let pair = format!("seed {seed}: {}+{}", step.outer.name, inner.name);
+                assert!(!(step.outer.unkillable && inner.kills), "{pair}");
+                assert!(!(step.outer.setup.fake_clocks && inner.kills), "{pair}");
+                clock_faults += usize::from(step.outer.setup.fake_clocks);
+            }
+        }
+        assert!(
+            clock_faults > 0,
+            "clock faults are still paired with other faults"
+        );
+    }
+}

@@ -1,0 +1,94 @@
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use trellis_node::SessionReply;
+use trellis_wire::beanstalk::ProtocolError;
+
+/// The replies that tell a client that something was not done, in the protocol's words. Not among them: `TIMED_OUT` and
+/// `DEADLINE_SOON`, which are what a worker asked for.
+const ERROR_KEYWORDS: [&str; 9] = [
+    "BAD_FORMAT",
+    "UNKNOWN_COMMAND",
+    "EXPECTED_CRLF",
+    "JOB_TOO_BIG",
+    "NOT_FOUND",
+    "NOT_IGNORED",
+    "OUT_OF_MEMORY",
+    "INTERNAL_ERROR",
+    "DRAINING",
+];
+
+/// How often the clients of a door were told each of them, since the start.
+#[derive(Debug, Default)]
+pub struct ErrorReplies([AtomicU64; ERROR_KEYWORDS.len()]);
+
+impl ErrorReplies {
+    /// Each word and how often it was said.
+    pub fn counts(&self) -> Vec<(&'static str, u64)> {
+        let counts = self.0.iter().map(|count| count.load(Ordering::Relaxed));
+        ERROR_KEYWORDS.into_iter().zip(counts).collect()
+    }
+
+    /// Counts an answer if it is an error.
+    pub(crate) fn record(&self, reply: &SessionReply) {
+        let index = match reply {
+            SessionReply::Invalid(ProtocolError::BadFormat) => 0,
+            SessionReply::Invalid(ProtocolError::UnknownCommand) => 1,
+            SessionReply::Invalid(ProtocolError::ExpectedCrlf) => 2,
+            SessionReply::Invalid(ProtocolError::JobTooBig) => 3,
+            SessionReply::NotFound => 4,
+            SessionReply::NotIgnored => 5,
+            SessionReply::OutOfMemory | SessionReply::Invalid(ProtocolError::OutOfMemory) => 6,
+            SessionReply::InternalError => 7,
+            SessionReply::Draining | SessionReply::WrongGroup => 8,
+            _ => return,
+        };
+        self.0[index].fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_wire::beanstalk::Reply;
+
+    use super::*;
+    use crate::encode::{EncodedReply, to_wire};
+
+    #[test]
+    fn each_error_is_counted_under_its_protocol_keyword() {
+        let protocol_errors = [
+            ProtocolError::BadFormat,
+            ProtocolError::UnknownCommand,
+            ProtocolError::ExpectedCrlf,
+            ProtocolError::JobTooBig,
+            ProtocolError::OutOfMemory,
+        ];
+        let errors = protocol_errors.map(SessionReply::Invalid);
+        let others = [
+            SessionReply::NotFound,
+            SessionReply::NotIgnored,
+            SessionReply::OutOfMemory,
+            SessionReply::InternalError,
+            SessionReply::Draining,
+        ];
+        for session_reply in errors.into_iter().chain(others) {
+            let replies = ErrorReplies::default();
+            replies.record(&session_reply);
+            let EncodedReply::Complete(reply) = to_wire(session_reply) else {
+                unreachable!("no error has a body");
+            };
+            let sent = reply_line(&reply);
+            for (keyword, count) in replies.counts() {
+                assert_eq!(count, u64::from(sent == keyword), "{keyword} for {sent}");
+            }
+        }
+        let replies = ErrorReplies::default();
+        replies.record(&SessionReply::TimedOut);
+        assert!(replies.counts().iter().all(|(_, count)| *count == 0));
+    }
+
+    fn reply_line(reply: &Reply) -> String {
+        let mut line = bytes::BytesMut::new();
+        reply.encode(&mut line);
+        String::from_utf8_lossy(&line).trim_end().to_owned()
+    }
+}

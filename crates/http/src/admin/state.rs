@@ -1,0 +1,73 @@
+//! The interface between the admin port and the rest of the process.
+
+use std::{
+    fmt,
+    future::Future,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+};
+
+use prometheus_client::registry::Registry;
+use tokio::sync::{mpsc, watch};
+use trellis_node::{ClusterHandle, membership::AdminError};
+
+use super::metrics::Metrics;
+
+/// The state of the admin port. It exists before the node does, because opening storage can take minutes.
+#[derive(Clone)]
+pub struct AdminState {
+    /// The configured node name.
+    pub name: String,
+    /// Set once the node has started.
+    pub cluster: Arc<OnceLock<ClusterHandle>>,
+    /// Why the node is quarantined and what to do about it, if it is.
+    pub quarantine: watch::Receiver<Option<String>>,
+    /// Operations that the binary implements.
+    pub actions: Arc<dyn AdminActions>,
+    /// The source of backups.
+    pub backups: Arc<dyn Backups>,
+    /// The metrics of storage and node, once they have started.
+    pub registry: Arc<OnceLock<Registry>>,
+    /// Collects metrics at scrape time; `None` before the node has started.
+    pub metrics: Arc<dyn Fn() -> Option<Metrics> + Send + Sync>,
+    /// The main runtime.
+    pub runtime: tokio::runtime::Handle,
+}
+
+/// Operations that the binary implements.
+pub trait AdminActions: Send + Sync + 'static {
+    /// Transfers leadership and closes the client ports. The process keeps running, so that probes can observe it.
+    fn drain(&self) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+
+    /// Moves a quarantined node's data aside, so that it rejoins as a new member. Resolves to a description of the result.
+    fn rebuild(&self) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send>>;
+}
+
+impl AdminState {
+    pub(crate) fn quarantine_reason(&self) -> Option<String> {
+        self.quarantine.borrow().clone()
+    }
+}
+
+impl fmt::Debug for AdminState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AdminState")
+            .field("node", &self.cluster.get().is_some())
+            .finish_non_exhaustive()
+    }
+}
+
+/// The chunks of a backup, each a few MiB at most. The last one marks it as complete.
+pub type BackupChunks = mpsc::Receiver<Vec<u8>>;
+
+/// The source of backups.
+pub trait Backups: Send + Sync + 'static {
+    /// Starts a backup of all acknowledged writes or, if `stale`, of this node's state. Dropping the receiver cancels it.
+    fn start(
+        &self,
+        stale: bool,
+    ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, AdminError>> + Send>>;
+
+    /// Records that a client has stored a backup.
+    fn record_stored(&self);
+}

@@ -1,0 +1,142 @@
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::{future::BoxFuture, stream::BoxStream};
+use tonic::{Status, Streaming};
+use trellis_queue::{LeaderCommand, RoutingTable};
+use trellis_rpc::pb;
+use trellis_types::{GroupId, IncarnationId, NodeId, Timestamp};
+
+use super::{DataPlane, ServingState};
+use crate::{groups, membership::DataPlaneControl};
+
+/// How long a planned stop waits for the clients' commands under way.
+const CLOSE_SESSIONS_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// What membership sees of a core.
+impl DataPlaneControl for DataPlane {
+    fn leader_contact_age(&self) -> Option<Duration> {
+        self.leader_contact_age()
+    }
+
+    fn is_live(&self, node: NodeId) -> bool {
+        self.is_live(node)
+    }
+
+    fn clock_report(&self) -> pb::Clock {
+        self.clock_report()
+    }
+
+    fn on_clock_report(&self, node: NodeId, clock: pb::Clock) {
+        self.on_clock_report(node, clock);
+    }
+
+    fn incarnation(&self) -> Option<IncarnationId> {
+        match *self.0.serving_state.borrow() {
+            ServingState::Open { incarnation } => self
+                .0
+                .is_listening
+                .load(Ordering::Acquire)
+                .then_some(incarnation),
+            ServingState::Closed { .. } => None,
+        }
+    }
+
+    fn closed_reason(&self) -> String {
+        match *self.0.serving_state.borrow() {
+            ServingState::Open { .. } if self.0.is_listening.load(Ordering::Acquire) => {
+                String::new()
+            }
+            ServingState::Open { .. } => "opening the client port".to_owned(),
+            ServingState::Closed { reason } => reason.to_owned(),
+        }
+    }
+
+    fn block_clients(&self, reason: Option<&'static str>) {
+        self.block_clients(reason);
+    }
+
+    fn forward(
+        &self,
+        from: NodeId,
+        upstream: Streaming<pb::ForwardUpstream>,
+    ) -> Result<BoxStream<'static, Result<pb::ForwardDownstream, Status>>, Status> {
+        Ok(self.forward(Some(from), upstream))
+    }
+
+    fn serve_sessions(
+        &self,
+        upstream: Streaming<pb::LinkRequestBatch>,
+    ) -> Result<BoxStream<'static, Result<pb::LinkEventBatch, Status>>, Status> {
+        groups::serve(self, upstream)
+    }
+
+    fn cluster_time(&self) -> Option<Timestamp> {
+        self.cluster_time()
+    }
+
+    fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
+        self.0.sharding.table()
+    }
+
+    fn read_index(&self) -> BoxFuture<'_, Result<pb::ReadIndexReply, Status>> {
+        Box::pin(self.read_index())
+    }
+
+    fn local_counters(
+        &self,
+        request: pb::CensusRequest,
+    ) -> BoxFuture<'_, Result<pb::CensusReply, Status>> {
+        let reply = self.census(&request);
+        Box::pin(async move { reply })
+    }
+
+    fn has_session(&self, session: pb::SessionId) -> pb::HasSessionReply {
+        self.has_session(session)
+    }
+
+    fn propose(&self, commands: Vec<LeaderCommand>) -> BoxFuture<'_, Result<u64, String>> {
+        Box::pin(async move {
+            self.propose(commands)
+                .await
+                .map_err(|error| error.to_string())
+        })
+    }
+
+    fn set_initial_level(&self, level: u32) {
+        self.0.initial_level.store(level, Ordering::Relaxed);
+    }
+
+    fn set_write_budget(&self, bytes: u64) {
+        self.0.disk_quota.set(bytes);
+    }
+
+    fn refuses_puts(&self) -> bool {
+        self.0.with_sessions(|sessions| sessions.drain_mode)
+    }
+
+    fn ready_contact_age_max(&self) -> Duration {
+        self.0.settings.ready_within()
+    }
+
+    fn probe_reply(&self) -> pb::ProbeReply {
+        let incarnation = self.incarnation().unwrap_or_default();
+        let incidents = self.0.incidents();
+        pb::ProbeReply {
+            node: incarnation.node.0,
+            epoch: incarnation.epoch.0,
+            incidents: incidents.total,
+            queue_incidents: incidents.queues,
+        }
+    }
+
+    fn close_frontends(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.close_sessions(CLOSE_SESSIONS_TIMEOUT))
+    }
+
+    fn shed_clients(&self, timeout: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(self.drain_clients(timeout))
+    }
+}

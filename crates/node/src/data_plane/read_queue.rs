@@ -1,0 +1,22 @@
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::session::PendingRead;
+
+/// Reads that wait for the next request to the leader.
+#[derive(Default)]
+pub(crate) struct ReadQueue {
+    pub(super) pending: Mutex<Vec<PendingRead>>,
+    pub(super) wakeup: Notify,
+}
+
+impl ReadQueue {
+    pub(crate) fn push(&self, reads: Vec<PendingRead>) {
+        self.pending.lock().extend(reads);
+        self.wakeup.notify_one();
+    }
+
+    pub(super) fn take(&self) -> Vec<PendingRead> {
+        std::mem::take(&mut *self.pending.lock())
+    }
+}

@@ -1,0 +1,356 @@
+use std::{sync::Arc, time::Duration};
+
+use tokio::sync::Semaphore;
+use tracing::debug;
+use trellis_consensus::{BodyStore, Role};
+use trellis_queue::{Machine, TubeView};
+use trellis_types::{
+    JobId, SessionId, Timestamp,
+    seeded::{Bug, planted},
+};
+
+use super::{
+    NodeContext, RunningParts,
+    claims::await_holder,
+    stats::{self, ClusterCounters},
+};
+use crate::{
+    ReadConsistency, SessionReply, TubeStats,
+    session::{PendingRead, Phase, ReadQuery},
+};
+
+/// Requests for a read index that are under way at one time.
+const BATCHES_IN_FLIGHT_MAX: usize = 4;
+/// One request.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
+
+/// Makes reads, for as long as the process lives.
+///
+/// All reads of the moment share one request to the leader for a read index; one that comes later
+/// joins the next request. Source: design 6 and 8.
+pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts) {
+    let permits = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT_MAX));
+    loop {
+        context.reads.wakeup.notified().await;
+        let reads = context.reads.take();
+        let reads = serve_local_reads(&context, &running, reads);
+        if reads.is_empty() {
+            continue;
+        }
+        context.reads.pending.lock().extend(reads);
+        let Ok(permit) = permits.clone().acquire_owned().await else {
+            return;
+        };
+        // Whoever has come while all rounds were under way comes along.
+        let reads = context.reads.take();
+        let (context, running) = (context.clone(), running.clone());
+        tokio::spawn(async move {
+            serve_read_batch(&context, &running, reads).await;
+            drop(permit);
+        });
+    }
+}
+
+/// Makes the reads that need no leader. Returns the rest.
+fn serve_local_reads(
+    context: &Arc<NodeContext>,
+    running: &RunningParts,
+    reads: Vec<PendingRead>,
+) -> Vec<PendingRead> {
+    let now = crate::now();
+    if context.settings.reads == ReadConsistency::Local {
+        let (polls, others): (Vec<_>, Vec<_>) = reads
+            .into_iter()
+            .partition(|pending| matches!(pending.query, ReadQuery::Poll(_)));
+        execute_reads(
+            context,
+            running,
+            others,
+            context.clock.estimate_at(now).unwrap_or_default(),
+        );
+        return polls;
+    }
+    reads
+}
+
+/// Polls for which something is ready go through the log. Called wherever they turn up, so that
+/// a poll that finds a job costs no more than any command.
+pub(crate) fn submit_ready_polls(
+    context: &NodeContext,
+    running: &RunningParts,
+    reads: &mut Vec<PendingRead>,
+) {
+    if !reads
+        .iter()
+        .any(|pending| matches!(pending.query, ReadQuery::Poll(_)))
+    {
+        return;
+    }
+    let Some(session_id) = session_id_lookup(context) else {
+        return;
+    };
+    let ready = running.consensus.with_machine(|machine| {
+        reads
+            .extract_if(.., |pending| match &pending.query {
+                ReadQuery::Poll(tubes) => {
+                    machine.would_reserve(tubes) || machine.has_reservations(session_id(pending))
+                }
+                _ => false,
+            })
+            .collect::<Vec<_>>()
+    });
+    if !ready.is_empty() {
+        let now = crate::now();
+        context.with_sessions(|sessions| {
+            for pending in &ready {
+                sessions.submit_poll(pending, now);
+            }
+        });
+    }
+}
+
+fn session_id_lookup(context: &NodeContext) -> Option<impl Fn(&PendingRead) -> SessionId + use<>> {
+    match context.with_sessions(|local| local.phase()) {
+        Phase::Open(local) => Some(move |pending: &PendingRead| SessionId {
+            incarnation: local,
+            connection: pending.connection,
+        }),
+        _ => None,
+    }
+}
+
+/// Asks until there is an index, or nobody waits any more.
+async fn serve_read_batch(
+    context: &Arc<NodeContext>,
+    running: &RunningParts,
+    mut reads: Vec<PendingRead>,
+) {
+    let mut backoff = BACKOFF_MIN;
+    loop {
+        reads.retain(|pending| context.with_sessions(|sessions| sessions.is_read_pending(pending)));
+        if reads.is_empty() {
+            return;
+        }
+        let result = tokio::time::timeout(READ_INDEX_TIMEOUT, read_index(context, running)).await;
+        let error = match result {
+            Ok(Ok((index, timestamp))) => {
+                match running
+                    .consensus
+                    .wait_applied(index, context.settings.commit_timeout)
+                    .await
+                {
+                    Ok(()) => {
+                        let polls =
+                            |pending: &mut PendingRead| matches!(pending.query, ReadQuery::Poll(_));
+                        let polls: Vec<_> = reads.extract_if(.., polls).collect();
+                        execute_reads(context, running, reads, timestamp);
+                        if !polls.is_empty() {
+                            wait_for_closing_sessions(context, running).await;
+                            execute_reads(context, running, polls, timestamp);
+                        }
+                        return;
+                    }
+                    Err(_) => "timed out waiting for entries to be applied".to_owned(),
+                }
+            }
+            Ok(Err(error)) => error,
+            Err(_) => "timed out waiting for a response".to_owned(),
+        };
+        debug!(error, reads = reads.len(), "no read index");
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
+        // A new request: who waits now may come along.
+        reads.extend(context.reads.take());
+    }
+}
+
+/// Waits for the log to hear of those who have left this node with jobs in their hands, within a bound:
+/// whoever polls after them must not find nothing beside their jobs.
+pub(super) async fn wait_for_closing_sessions(context: &NodeContext, running: &RunningParts) {
+    let mut closing = context.with_sessions(|sessions| sessions.sessions_pending_close());
+    let mut applied = running.consensus.applied();
+    let released = async {
+        loop {
+            running.consensus.with_machine(|machine| {
+                closing.retain(|session| machine.has_reservations(*session))
+            });
+            if closing.is_empty() || applied.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    // Later nobody waits for an answer any more.
+    let _ = tokio::time::timeout(context.settings.commit_timeout, released).await;
+}
+
+pub(super) async fn read_index(
+    context: &NodeContext,
+    running: &RunningParts,
+) -> Result<(u64, Timestamp), String> {
+    if planted(Bug::ReadWithoutIndex) {
+        let applied = *running.consensus.applied().borrow();
+        return Ok((
+            applied,
+            context.clock.estimate_at(crate::now()).unwrap_or_default(),
+        ));
+    }
+    let role = *running.consensus.role().borrow();
+    match role {
+        Role::Leader { .. } => context
+            .read_index()
+            .await
+            .map_err(|status| status.message().to_owned()),
+        Role::Follower {
+            leader: Some(leader),
+            ..
+        }
+        | Role::Learner {
+            leader: Some(leader),
+            ..
+        } => running
+            .peers
+            .read_index(leader)
+            .await
+            .map(|reply| (reply.index, Timestamp(reply.cluster_time_ms)))
+            .map_err(|status| status.message().to_owned()),
+        _ => Err("no leader".to_owned()),
+    }
+}
+
+/// Makes the reads from this node's own state, which is as new as they need it.
+fn execute_reads(
+    context: &Arc<NodeContext>,
+    running: &RunningParts,
+    mut reads: Vec<PendingRead>,
+    timestamp: Timestamp,
+) {
+    submit_ready_polls(context, running, &mut reads);
+    reads.retain(|pending| {
+        let ReadQuery::Holder(job, holder) = pending.query else {
+            return true;
+        };
+        tokio::spawn(await_holder(
+            context.clone(),
+            running.clone(),
+            pending.clone(),
+            job,
+            holder,
+        ));
+        false
+    });
+    // Each list has every tube, and only the reply budget bounds them, so they are built one at a time.
+    for pending in reads.extract_if(.., |pending| matches!(pending.query, ReadQuery::ListTubes)) {
+        let list =
+            |machine: &Machine| read_machine(machine, timestamp, &pending.query, &*context.bodies);
+        let reply = running.consensus.with_machine(list);
+        complete_reads(context, [(pending, reply)]);
+    }
+    let (stats_reads, other_reads): (Vec<_>, Vec<_>) = reads
+        .into_iter()
+        .partition(|pending| matches!(pending.query, ReadQuery::Stats | ReadQuery::StatsTube(_)));
+    let replies: Vec<_> = running.consensus.with_machine(|machine| {
+        let now = timestamp.max(machine.now());
+        other_reads
+            .iter()
+            .map(|pending| read_machine(machine, now, &pending.query, &*context.bodies))
+            .collect()
+    });
+    complete_reads(context, other_reads.into_iter().zip(replies));
+    for pending in stats_reads {
+        let (context, running) = (context.clone(), running.clone());
+        tokio::spawn(async move {
+            let reply = read_stats(&context, &running, &pending.query, timestamp).await;
+            complete_reads(&context, [(pending, reply)]);
+        });
+    }
+}
+
+fn complete_reads(
+    context: &NodeContext,
+    replies: impl IntoIterator<Item = (PendingRead, SessionReply)>,
+) {
+    let now = crate::now();
+    context.with_sessions(|sessions| {
+        for (pending, reply) in replies {
+            sessions.complete_read(&pending, reply, now);
+        }
+    });
+}
+
+fn read_machine(
+    machine: &Machine,
+    now: Timestamp,
+    read: &ReadQuery,
+    bodies: &dyn BodyStore,
+) -> SessionReply {
+    let found = |job: Option<JobId>| match job.and_then(|job| machine.job(job, now)) {
+        Some(view) => SessionReply::Found {
+            job: view.id,
+            body: bodies
+                .pin_body(view.id, view.body_bytes)
+                .without_trailer(machine.trailer_bytes(view.id)),
+        },
+        None => SessionReply::NotFound,
+    };
+    match read {
+        // Looked again a moment ago: still nothing is ready.
+        ReadQuery::Poll(_) => SessionReply::TimedOut,
+        ReadQuery::Peek(job) => found(Some(*job)),
+        ReadQuery::PeekReady(tube) => found(machine.peek_ready(tube)),
+        ReadQuery::PeekDelayed(tube) => found(machine.peek_delayed(tube)),
+        ReadQuery::PeekBuried(tube) => found(machine.peek_buried(tube)),
+        ReadQuery::StatsJob(job) => machine
+            .job(*job, now)
+            .map_or(SessionReply::NotFound, |view| {
+                SessionReply::JobStats(Box::new(view))
+            }),
+        ReadQuery::ListTubes => SessionReply::Tubes(machine.tubes().cloned().collect()),
+        // These need other nodes.
+        ReadQuery::Stats | ReadQuery::StatsTube(_) | ReadQuery::Holder(..) => {
+            SessionReply::InternalError
+        }
+    }
+}
+
+async fn read_stats(
+    context: &Arc<NodeContext>,
+    running: &RunningParts,
+    read: &ReadQuery,
+    timestamp: Timestamp,
+) -> SessionReply {
+    let tube = match read {
+        ReadQuery::StatsTube(tube) => Some(tube),
+        _ => None,
+    };
+    if let Some(tube) = tube
+        && running
+            .consensus
+            .with_machine(|machine| machine.tube(tube, timestamp.max(machine.now())))
+            .is_none()
+    {
+        return SessionReply::NotFound;
+    }
+    let counters: ClusterCounters = stats::collect_counters(context, running, tube).await;
+    let Some(tube) = tube else {
+        let view = running.consensus.with_machine(Machine::server);
+        return SessionReply::ServerStats(Box::new(
+            counters.into_server_stats(context, running, view),
+        ));
+    };
+    let view = running
+        .consensus
+        .with_machine(|machine| machine.tube(tube, timestamp.max(machine.now())));
+    match view {
+        None => SessionReply::NotFound,
+        Some(view) => SessionReply::TubeStats(Box::new(TubeStats {
+            view: TubeView {
+                waiting: view.waiting.saturating_add(counters.waiting),
+                ..view
+            },
+            using: counters.using,
+            watching: counters.watching,
+        })),
+    }
+}

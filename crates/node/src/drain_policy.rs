@@ -1,0 +1,175 @@
+//! The rules by which a draining node disconnects its clients.
+//!
+//! The node executes no more reserves. It withholds their `TIMED_OUT`, because the client would only ask again, and
+//! closes a connection once it has no job and has been quiet for a while. A client that has a job must be able to send
+//! its next command, so it does get a reply. Plain connections and routers share these rules.
+
+use std::time::{Duration, Instant};
+
+use trellis_queue::Command;
+use trellis_types::{ConnectionId, Seconds};
+use trellis_wire::beanstalk::Request;
+
+use crate::{SessionReply, SessionRequest};
+
+/// The interval at which the rules are applied.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Longer than the gap between `use` and `put`, or between a `delete` and the command that follows it.
+pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(2);
+
+/// How long the reply to a reserve is delayed, so that a client that asks again does not spin.
+const REPLY_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// Connections are closed at about this interval, so that they do not all reconnect at once.
+const SPREAD_PER_CONNECTION: Duration = Duration::from_millis(1);
+const SPREAD_MAX: Duration = Duration::from_secs(8);
+
+/// A drain in progress.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientDrain {
+    pub(crate) started_at: Instant,
+    spread: Duration,
+}
+
+/// The state of one connection.
+pub(crate) struct ConnectionActivity<'a> {
+    pub(crate) id: ConnectionId,
+    /// The oldest unanswered call, if it is a reserve whose reply is withheld.
+    pub(crate) refused_reserve: Option<&'a SessionRequest>,
+    /// The number of unanswered calls, including that reserve.
+    pub(crate) unanswered: usize,
+    pub(crate) has_jobs: bool,
+    pub(crate) quiet_since: Instant,
+}
+
+/// What to do with a connection.
+#[derive(Debug)]
+pub(crate) enum DrainAction {
+    Wait,
+    /// Send this reply to the refused reserve.
+    Reply(SessionReply),
+    Close,
+}
+
+impl ClientDrain {
+    pub(crate) fn new(started_at: Instant, connections: usize) -> Self {
+        let connections = u32::try_from(connections).unwrap_or(u32::MAX);
+        let spread = SPREAD_PER_CONNECTION
+            .saturating_mul(connections)
+            .min(SPREAD_MAX);
+        Self { started_at, spread }
+    }
+
+    pub(crate) fn next_action(
+        &self,
+        activity: &ConnectionActivity<'_>,
+        now: Instant,
+    ) -> DrainAction {
+        let quiet_for = now.saturating_duration_since(activity.quiet_since);
+        let refused = activity.refused_reserve;
+        if !activity.has_jobs && activity.unanswered == usize::from(refused.is_some()) {
+            let offset = self.spread * u32::from(activity.id.0 as u8) / u32::from(u8::MAX);
+            return match quiet_for >= QUIET_PERIOD && now >= self.started_at + QUIET_PERIOD + offset
+            {
+                true => DrainAction::Close,
+                false => DrainAction::Wait,
+            };
+        }
+        match refused.and_then(refused_reserve_reply) {
+            Some((reply, delay)) if quiet_for >= delay => DrainAction::Reply(reply),
+            _ => DrainAction::Wait,
+        }
+    }
+}
+
+/// The reply to a refused reserve, and its delay. A pull without a timeout gets none, because its caller can cancel it.
+fn refused_reserve_reply(request: &SessionRequest) -> Option<(SessionReply, Duration)> {
+    let timed_out = |Seconds(timeout)| {
+        let delay = Duration::from_secs(timeout.into()).min(REPLY_DELAY_MAX);
+        (SessionReply::TimedOut, delay)
+    };
+    match (request, request.as_beanstalk()) {
+        (_, Some(Request::ReserveWithTimeout(timeout))) => Some(timed_out(*timeout)),
+        // The only reply to `reserve` that is not a job. It asks the client to settle the jobs that it has.
+        (_, Some(Request::Reserve)) => Some((SessionReply::DeadlineSoon, REPLY_DELAY_MAX)),
+        (SessionRequest::Command(command), _) => match &**command {
+            Command::Pull(pull) => pull.wait.map(timed_out),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The step of a connection that has been quiet since the drain began, `ms` later.
+    fn action_after(
+        reserve: Option<Request>,
+        unanswered: usize,
+        has_jobs: bool,
+        ms: u64,
+    ) -> String {
+        let start = Instant::now();
+        let request = reserve.map(SessionRequest::from);
+        let activity = ConnectionActivity {
+            id: ConnectionId(1),
+            refused_reserve: request.as_ref(),
+            unanswered,
+            has_jobs,
+            quiet_since: start,
+        };
+        let action =
+            ClientDrain::new(start, 1).next_action(&activity, start + Duration::from_millis(ms));
+        format!("{action:?}")
+    }
+
+    #[test]
+    fn closes_only_quiet_connections_without_jobs_or_commands() {
+        assert_eq!(action_after(None, 0, false, 1_999), "Wait");
+        assert_eq!(action_after(None, 0, false, 2_001), "Close");
+        assert_eq!(
+            action_after(Some(Request::Reserve), 1, false, 2_001),
+            "Close"
+        );
+        assert_eq!(action_after(None, 1, false, 60_000), "Wait");
+        assert_eq!(action_after(None, 0, true, 60_000), "Wait");
+    }
+
+    #[test]
+    fn replies_to_a_reserve_if_the_client_has_other_work() {
+        let timed = |seconds| Some(Request::ReserveWithTimeout(Seconds(seconds)));
+        assert_eq!(action_after(timed(0), 1, true, 0), "Reply(TimedOut)");
+        assert_eq!(action_after(timed(30), 1, true, 999), "Wait");
+        assert_eq!(action_after(timed(30), 2, false, 1_000), "Reply(TimedOut)");
+        assert_eq!(
+            action_after(Some(Request::Reserve), 1, true, 1_000),
+            "Reply(DeadlineSoon)"
+        );
+    }
+
+    #[test]
+    fn spreads_the_closing_of_many_connections() {
+        let start = Instant::now();
+        let drain = ClientDrain::new(start, 10_000);
+        let closed_after = |seconds| {
+            let actions = (0..10_000).map(|id| {
+                let activity = ConnectionActivity {
+                    id: ConnectionId(id),
+                    refused_reserve: None,
+                    unanswered: 0,
+                    has_jobs: false,
+                    quiet_since: start,
+                };
+                drain.next_action(&activity, start + Duration::from_secs(seconds))
+            });
+            actions
+                .filter(|action| matches!(action, DrainAction::Close))
+                .count()
+        };
+        assert!((4_500..5_500).contains(&closed_after(6)));
+        assert_eq!(closed_after(10), 10_000);
+    }
+}

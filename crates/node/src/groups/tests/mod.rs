@@ -1,0 +1,558 @@
+//! Stories of clients in touch with two groups: their routers, the sessions and machines of both, a wound
+//! clock, and no task.
+
+mod drain;
+mod random;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use trellis_queue::{GroupEntry, LeaderCommand, RoutingRule, RoutingTable};
+use trellis_types::{ConnectionId, GroupId, IncarnationId, JobId, SessionId, Timestamp, TubeName};
+use trellis_wire::beanstalk::Request;
+
+use super::{
+    GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability,
+    router::{Router, RouterAction},
+};
+use crate::{
+    CloseReason, ReplyQueue, ReplySink, SessionReply, SessionRequest,
+    session::{
+        Phase, SessionKind,
+        tests::{COMMIT_TIMEOUT, SessionFixture, format_reply, put, tube},
+    },
+};
+
+const HOME: GroupId = GroupId(0);
+const REMOTE: GroupId = GroupId(1);
+
+/// Everything of `away…` is in the other group.
+struct ShardedFixture {
+    groups: BTreeMap<GroupId, SessionFixture>,
+    clients: Vec<TestClient>,
+    version: u64,
+    /// What the other group says comes later.
+    remote_is_stalled: bool,
+}
+
+struct TestClient {
+    router: Router,
+    sessions: BTreeMap<GroupId, TestSession>,
+    replies: Vec<String>,
+    reserved_jobs: Vec<JobId>,
+    is_closed: bool,
+    /// Its node stands still, and hears later what is said to it.
+    is_frozen: bool,
+}
+
+struct TestSession {
+    id: ConnectionId,
+    events: Arc<Mutex<Vec<GroupEvent>>>,
+    /// Waits for something to come up in these tubes.
+    long_poll: Option<(u64, Vec<TubeName>)>,
+}
+
+struct EventSink(Arc<Mutex<Vec<GroupEvent>>>);
+
+impl ReplySink for EventSink {
+    fn deliver(&self, replies: &mut Vec<SessionReply>) {
+        self.0
+            .lock()
+            .push(GroupEvent::Replies(std::mem::take(replies), 0));
+    }
+
+    fn close(&self, reason: CloseReason) {
+        self.0
+            .lock()
+            .push(GroupEvent::Ended(GroupSessionEnd::Closed(reason)));
+    }
+}
+
+fn table(version: u64, rules: &[(&str, GroupId)]) -> RoutingTable {
+    let groups = [HOME, REMOTE].map(|number| GroupEntry {
+        number,
+        cluster_id: [0, number.0.into()],
+        addresses: vec!["here:1".to_owned()],
+    });
+    let rules = rules.iter().map(|(pattern, to)| RoutingRule {
+        pattern: (*pattern).to_owned(),
+        to: vec![*to],
+        from: None,
+    });
+    RoutingTable::new(version, groups.to_vec(), rules)
+}
+
+impl ShardedFixture {
+    fn new() -> Self {
+        let mut groups = BTreeMap::new();
+        for number in [HOME, REMOTE] {
+            let mut group_fixture = SessionFixture::new();
+            group_fixture.apply_leader_command(LeaderCommand::JoinGroups(number));
+            groups.insert(number, group_fixture);
+        }
+        let mut sharded = Self {
+            groups,
+            clients: Vec::new(),
+            version: 0,
+            remote_is_stalled: false,
+        };
+        sharded.set_rules(&[("away*", REMOTE)]);
+        sharded
+    }
+
+    /// All machines and routers hear of a new table.
+    fn set_rules(&mut self, rules: &[(&str, GroupId)]) {
+        self.version += 1;
+        let table = table(self.version, rules);
+        let mut now = None;
+        for group_fixture in self.groups.values_mut() {
+            group_fixture.apply_leader_command(LeaderCommand::SetRouting(Box::new(table.clone())));
+            now = Some(group_fixture.now);
+        }
+        let (table, now) = (Arc::new(table), now.expect("there are groups"));
+        let running = self.clients.iter_mut().filter(|client| !client.is_frozen);
+        for client in running {
+            client.router.update_table(table.clone(), now);
+        }
+    }
+
+    fn connect(&mut self) -> usize {
+        let table = self.groups[&HOME].machine.routing().expect("a table");
+        let router = Router::new(HOME, Arc::new(table.clone()), COMMIT_TIMEOUT);
+        self.clients.push(TestClient {
+            router,
+            sessions: BTreeMap::new(),
+            replies: Vec::new(),
+            reserved_jobs: Vec::new(),
+            is_closed: false,
+            is_frozen: false,
+        });
+        self.clients.len() - 1
+    }
+
+    fn send(&mut self, index: usize, commands: impl IntoIterator<Item = Request>) {
+        let requests = commands.into_iter().map(SessionRequest::from).collect();
+        let now = self.groups[&HOME].now;
+        self.clients[index].router.enqueue(requests, now);
+        self.run_until_idle();
+    }
+
+    fn take_replies(&mut self, index: usize) -> Vec<String> {
+        std::mem::take(&mut self.clients[index].replies)
+    }
+
+    fn advance(&mut self, ms: u64) {
+        for group_fixture in self.groups.values_mut() {
+            group_fixture.advance(ms);
+        }
+        self.run_until_idle();
+    }
+
+    /// The connection to a group breaks; the session there ends.
+    fn break_session(&mut self, index: usize, group: GroupId) {
+        if let Some(session) = self.clients[index].sessions.remove(&group) {
+            let group_fixture = self.groups.get_mut(&group).expect("a group");
+            group_fixture.table.disconnect(session.id);
+            let now = group_fixture.now;
+            let router = &mut self.clients[index].router;
+            router.on_group_event(group, GroupEvent::Ended(GroupSessionEnd::Lost), now);
+        }
+        self.run_until_idle();
+    }
+
+    /// A node stands still; the other group gives what its client held there to others.
+    fn freeze(&mut self, index: usize, session_is_lost: bool) {
+        let client = &mut self.clients[index];
+        client.is_frozen = true;
+        if session_is_lost && let Some(session) = client.sessions.get_mut(&REMOTE) {
+            session.long_poll = None;
+            let group_fixture = self.groups.get_mut(&REMOTE).expect("a group");
+            group_fixture.table.disconnect(session.id);
+            session
+                .events
+                .lock()
+                .push(GroupEvent::Ended(GroupSessionEnd::Lost));
+        }
+        self.run_until_idle();
+    }
+
+    fn unfreeze(&mut self, index: usize) {
+        let machine = &self.groups[&HOME].machine;
+        let table = Arc::new(machine.routing().expect("a table").clone());
+        let now = self.groups[&HOME].now;
+        let client = &mut self.clients[index];
+        client.is_frozen = false;
+        self.deliver_events(index);
+        self.clients[index].router.update_table(table, now);
+        self.run_until_idle();
+    }
+
+    /// Until nobody has anything to do.
+    fn run_until_idle(&mut self) {
+        for _ in 0..10_000 {
+            let mut busy = false;
+            for index in 0..self.clients.len() {
+                busy |= self.run_actions(index);
+            }
+            for group_fixture in self.groups.values_mut() {
+                group_fixture.run_effects();
+                group_fixture.commit_all();
+                group_fixture.serve_reads();
+                group_fixture.commit_all();
+            }
+            for index in 0..self.clients.len() {
+                busy |= self.deliver_events(index);
+            }
+            if !busy {
+                return;
+            }
+        }
+        panic!("the routers do not become idle");
+    }
+
+    fn run_actions(&mut self, index: usize) -> bool {
+        let now = self.groups[&HOME].now;
+        let client = &mut self.clients[index];
+        if client.is_closed || client.is_frozen {
+            return false;
+        }
+        client.router.drive(now);
+        let actions = client.router.take_actions();
+        let busy = !actions.is_empty();
+        for action in actions {
+            match action {
+                RouterAction::Open(group) => {
+                    let events = Arc::new(Mutex::new(Vec::new()));
+                    let reply_queue = ReplyQueue::new(Arc::new(EventSink(events.clone())));
+                    let group_fixture = self.groups.get_mut(&group).expect("a group");
+                    let id = group_fixture
+                        .table
+                        .open_session(SessionKind::Remote, reply_queue);
+                    let session = TestSession {
+                        id: id.expect("a session"),
+                        events,
+                        long_poll: None,
+                    };
+                    client.sessions.insert(group, session);
+                }
+                RouterAction::Submit(group, request) => {
+                    let group_fixture = self.groups.get_mut(&group).expect("a group");
+                    let mut requests = vec![request];
+                    if let Some(session) = client.sessions.get(&group) {
+                        group_fixture.table.submit(session.id, &mut requests, now);
+                    }
+                }
+                RouterAction::Control(group, control) => {
+                    let group_fixture = self.groups.get_mut(&group).expect("a group");
+                    let Some(session) = client.sessions.get_mut(&group) else {
+                        continue;
+                    };
+                    match control {
+                        GroupRequest::Poll {
+                            number,
+                            tubes,
+                            long_poll: false,
+                        } => {
+                            let availability = job_availability(group_fixture, session.id, &tubes);
+                            session
+                                .events
+                                .lock()
+                                .push(GroupEvent::PollResult(number, Some(availability)));
+                        }
+                        GroupRequest::Poll { number, tubes, .. } => {
+                            session.long_poll = Some((number, tubes))
+                        }
+                        GroupRequest::CancelPoll => session.long_poll = None,
+                        GroupRequest::EndWait => group_fixture.table.cancel_wait(session.id, now),
+                        GroupRequest::HalfClose => group_fixture.table.on_hang_up(session.id, now),
+                        GroupRequest::Requests(_) => {
+                            unreachable!("requests are sent with a separate action")
+                        }
+                    }
+                }
+                RouterAction::RecordStats(_) => {}
+                RouterAction::Reply(reply) => {
+                    if let SessionReply::Reserved { job, .. } = &reply {
+                        client.reserved_jobs.push(*job);
+                    }
+                    client.replies.push(format_reply(&reply));
+                }
+                RouterAction::Close(reason) => {
+                    client.replies.push(format!("closed: {reason:?}"));
+                    client.is_closed = true;
+                    for (group, session) in std::mem::take(&mut client.sessions) {
+                        let group_fixture = self.groups.get_mut(&group).expect("a group");
+                        group_fixture.table.disconnect(session.id);
+                    }
+                }
+            }
+        }
+        busy
+    }
+
+    fn deliver_events(&mut self, index: usize) -> bool {
+        let now = self.groups[&HOME].now;
+        let client = &mut self.clients[index];
+        if client.is_frozen {
+            return false;
+        }
+        let mut events = Vec::new();
+        let sessions = client.sessions.iter_mut();
+        for (group, session) in
+            sessions.filter(|(group, _)| **group != REMOTE || !self.remote_is_stalled)
+        {
+            if let Some((number, tubes)) = &session.long_poll {
+                let availability = job_availability(&self.groups[group], session.id, tubes);
+                if availability.ready.is_some() || availability.deadline_soon {
+                    events.push((*group, GroupEvent::PollResult(*number, Some(availability))));
+                    session.long_poll = None;
+                }
+            }
+            let queued = std::mem::take(&mut *session.events.lock());
+            events.extend(queued.into_iter().map(|event| (*group, event)));
+        }
+        let busy = !events.is_empty();
+        for (group, event) in events {
+            if matches!(event, GroupEvent::Ended(_)) {
+                client.sessions.remove(&group);
+            }
+            client.router.on_group_event(group, event, now);
+        }
+        busy
+    }
+
+    /// Where jobs are: ready and held, over both groups.
+    fn jobs(&self) -> (u64, u64) {
+        let servers = self
+            .groups
+            .values()
+            .map(|group_fixture| group_fixture.machine.server());
+        servers.fold((0, 0), |(ready, reserved), server| {
+            (ready + server.ready, reserved + server.reserved)
+        })
+    }
+}
+
+fn job_availability(
+    group_fixture: &SessionFixture,
+    id: ConnectionId,
+    tubes: &[TubeName],
+) -> JobAvailability {
+    let Phase::Open(incarnation) = group_fixture.table.phase() else {
+        return JobAvailability::default();
+    };
+    let session = session_id(incarnation, id);
+    let (machine, now) = (
+        &group_fixture.machine,
+        Timestamp(group_fixture.cluster_time_ms),
+    );
+    JobAvailability {
+        ready: machine
+            .best_ready(tubes)
+            .map(|(priority, created)| (priority, now.0 - created.0)),
+        has_reservations: machine.has_reservations(session),
+        deadline_soon: machine
+            .deadline_soon_at(session)
+            .is_some_and(|at| at <= now),
+        version: machine.routing_version(),
+    }
+}
+
+fn session_id(incarnation: IncarnationId, connection: ConnectionId) -> SessionId {
+    SessionId {
+        incarnation,
+        connection,
+    }
+}
+
+fn watch_only(tubes: &[&str]) -> Vec<Request> {
+    let watch = tubes.iter().map(|name| Request::Watch(tube(name)));
+    watch
+        .chain([Request::Ignore(TubeName::default_tube())])
+        .collect()
+}
+
+#[test]
+fn a_client_sees_both_groups_as_one_server() {
+    let mut fixture = ShardedFixture::new();
+    let producer = fixture.connect();
+    fixture.send(producer, [Request::Use(tube("away.a")), put("x")]);
+    assert_eq!(
+        fixture.take_replies(producer),
+        ["using away.a", &format!("inserted {}", (1_u64 << 44) + 1)]
+    );
+    fixture.send(
+        producer,
+        [Request::Use(tube("here")), put("y"), Request::ListTubes],
+    );
+    assert_eq!(
+        fixture.take_replies(producer),
+        ["using here", "inserted 1", "default,here,away.a"]
+    );
+    let worker = fixture.connect();
+    fixture.send(worker, watch_only(&["here", "away.a"]));
+    fixture.send(
+        worker,
+        [Request::Reserve, Request::Reserve, Request::Reserve],
+    );
+    let replies = fixture.take_replies(worker);
+    assert_eq!(
+        replies.len(),
+        5,
+        "expected three watch-list replies and two jobs: {replies:?}"
+    );
+    assert_eq!(fixture.jobs(), (0, 2));
+    let jobs = fixture.clients[worker].reserved_jobs.clone();
+    fixture.send(producer, [put("z")]);
+    assert_eq!(fixture.take_replies(worker), ["reserved 2"]);
+    fixture.send(worker, jobs.into_iter().map(Request::Delete));
+    assert_eq!(fixture.take_replies(worker), ["Deleted", "Deleted"]);
+}
+
+#[test]
+fn a_blocked_reserve_moves_with_its_tube() {
+    let mut fixture = ShardedFixture::new();
+    let (producer, worker) = (fixture.connect(), fixture.connect());
+    fixture.send(worker, watch_only(&["x"]));
+    fixture.send(worker, [Request::Reserve]);
+    fixture.take_replies(worker);
+    fixture.set_rules(&[("x", REMOTE)]);
+    fixture.run_until_idle();
+    assert_eq!(
+        fixture.take_replies(worker),
+        Vec::<String>::new(),
+        "the move is invisible to the client"
+    );
+    fixture.send(producer, [Request::Use(tube("x")), put("a")]);
+    let job = (1_u64 << 44) + 1;
+    assert_eq!(fixture.take_replies(worker), [format!("reserved {job}")]);
+}
+
+#[test]
+fn pipelined_reserves_move_with_their_tube() {
+    let mut fixture = ShardedFixture::new();
+    let (producer, worker) = (fixture.connect(), fixture.connect());
+    fixture.send(worker, watch_only(&["x"]));
+    fixture.send(
+        worker,
+        [Request::Reserve, Request::Reserve, Request::Reserve],
+    );
+    fixture.take_replies(worker);
+    fixture.set_rules(&[("x", REMOTE)]);
+    fixture.run_until_idle();
+    fixture.send(
+        producer,
+        [Request::Use(tube("x")), put("a"), put("b"), put("c")],
+    );
+    assert_eq!(fixture.take_replies(worker).len(), 3);
+}
+
+#[test]
+fn losing_a_group_disconnects_only_clients_with_jobs_there() {
+    let mut fixture = ShardedFixture::new();
+    let (waiter, holder) = (fixture.connect(), fixture.connect());
+    fixture.send(waiter, [Request::Use(tube("away")), put("a")]);
+    fixture.send(holder, watch_only(&["away"]));
+    fixture.take_replies(holder);
+    // Who only waits goes on through another node.
+    fixture.send(waiter, watch_only(&["away", "here"]));
+    fixture.take_replies(waiter);
+    fixture.send(holder, [Request::Reserve]);
+    assert_eq!(fixture.take_replies(holder).len(), 1);
+    fixture.send(waiter, [Request::Reserve]);
+    fixture.break_session(waiter, REMOTE);
+    assert_eq!(fixture.take_replies(waiter), Vec::<String>::new());
+    fixture.break_session(holder, REMOTE);
+    assert_eq!(fixture.take_replies(holder), ["closed: OutcomeUnknown"]);
+    fixture.advance(1_100);
+    assert_eq!(
+        fixture.take_replies(waiter).len(),
+        1,
+        "the waiter gets the job of the disconnected client"
+    );
+}
+
+/// A node that was frozen finds a job for its client that the group has long given to somebody else.
+#[test]
+fn a_job_that_was_reassigned_during_a_stall_is_not_delivered() {
+    for tubes in [&["away"] as &[_], &["away", "here"]] {
+        let mut fixture = ShardedFixture::new();
+        let (producer, frozen_worker, other_worker) =
+            (fixture.connect(), fixture.connect(), fixture.connect());
+        fixture.send(producer, [Request::Use(tube("away"))]);
+        for worker in [frozen_worker, other_worker] {
+            fixture.send(worker, watch_only(tubes));
+        }
+        fixture.send(frozen_worker, [Request::Reserve]);
+        fixture.take_replies(frozen_worker);
+        fixture.advance(10_000);
+        fixture.freeze(frozen_worker, false);
+        fixture.send(producer, [put("a")]);
+        fixture.advance(10_000);
+        fixture.freeze(frozen_worker, true);
+        fixture.send(other_worker, [Request::Reserve]);
+        assert_eq!(fixture.clients[other_worker].reserved_jobs.len(), 1);
+        fixture.unfreeze(frozen_worker);
+        assert_eq!(fixture.take_replies(frozen_worker), Vec::<String>::new());
+        fixture.advance(1_000);
+        fixture.send(producer, [put("b")]);
+        assert_eq!(
+            fixture.clients[frozen_worker].reserved_jobs.len(),
+            1,
+            "the reserve was still pending"
+        );
+    }
+}
+
+#[test]
+fn reserves_do_not_keep_waiting_for_a_stalled_group() {
+    let mut fixture = ShardedFixture::new();
+    let (producer, worker) = (fixture.connect(), fixture.connect());
+    fixture.send(producer, [Request::Use(tube("away")), put("oldest")]);
+    fixture.advance(10);
+    fixture.send(producer, [Request::Use(tube("here"))]);
+    fixture.send(producer, (0..100).map(|_| put("a")));
+    fixture.send(worker, watch_only(&["away", "here"]));
+    fixture.remote_is_stalled = true;
+    fixture.send(worker, [Request::Reserve]);
+    fixture.advance(1_100);
+    for count in 1..50 {
+        assert_eq!(
+            fixture.clients[worker].reserved_jobs.len(),
+            count,
+            "the job arrives without a delay"
+        );
+        fixture.advance(50);
+        fixture.send(worker, [Request::Reserve]);
+    }
+    // It is back, and has the oldest job. Who asks often hears of that soon.
+    fixture.remote_is_stalled = false;
+    for _ in 0..25 {
+        fixture.advance(50);
+        fixture.send(worker, [Request::Reserve]);
+    }
+    let jobs = fixture.clients[worker].reserved_jobs.iter();
+    assert_eq!(jobs.filter(|job| job.group() == REMOTE).count(), 1);
+}
+
+#[test]
+fn a_worker_that_starts_while_a_group_is_stalled_gets_the_jobs_of_the_other() {
+    let mut fixture = ShardedFixture::new();
+    let (producer, worker) = (fixture.connect(), fixture.connect());
+    for name in ["away", "here"] {
+        fixture.send(producer, [Request::Use(tube(name)), put("a")]);
+    }
+    fixture.remote_is_stalled = true;
+    fixture.send(worker, watch_only(&["away", "here"]));
+    fixture.send(worker, [Request::Reserve, Request::Reserve]);
+    for _ in 0..10 {
+        fixture.advance(500);
+    }
+    assert_eq!(
+        fixture.take_replies(worker),
+        ["watching 2", "watching 3", "watching 2", "reserved 1"]
+    );
+    fixture.remote_is_stalled = false;
+    fixture.advance(1_100);
+    assert_eq!(fixture.clients[worker].reserved_jobs.len(), 2);
+}

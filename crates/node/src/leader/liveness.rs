@@ -1,0 +1,332 @@
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use trellis_queue::{IncarnationView, LeaderCommand};
+use trellis_types::{
+    IncarnationId,
+    seeded::{Bug, planted},
+};
+
+/// An origin that has answered within this time is present.
+pub(crate) const LIVE_AGE_MAX: Duration = Duration::from_millis(1_500);
+/// A check that runs so much later than it should says nothing about others.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
+/// For one origin nothing is proposed more often.
+const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The ages of all open origins, as their leader knows them.
+///
+/// The age of an origin is the time since the leader sent the newest of its pings that the origin
+/// has answered over a living stream, with its applied index moved or level with the commit of that
+/// ping. Source: design 6 and 7.
+#[derive(Debug)]
+pub(crate) struct LivenessTracker {
+    incarnations: BTreeMap<IncarnationId, Liveness>,
+    last_check: Instant,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Liveness {
+    /// When the newest answered ping was sent, or when ages last started at zero.
+    since: Instant,
+    /// Whether it has answered since ages last started at zero: only then is it known to be there.
+    answered: bool,
+    applied: u64,
+    last_proposal: Option<Instant>,
+}
+
+impl LivenessTracker {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            incarnations: BTreeMap::new(),
+            last_check: now,
+        }
+    }
+
+    /// All ages start at zero: nobody can be blamed for what this leader did not see.
+    pub(crate) fn reset(&mut self, now: Instant) {
+        self.last_check = now;
+        for liveness in self.incarnations.values_mut() {
+            liveness.since = now;
+            liveness.answered = false;
+        }
+    }
+
+    /// An origin answered the ping that was sent at `sent` when `committed` was. Whether that counts: it
+    /// is open, and its apply moves.
+    pub(crate) fn on_pong(
+        &mut self,
+        incarnation: IncarnationId,
+        sent: Instant,
+        committed: u64,
+        applied: u64,
+    ) -> bool {
+        // One that the machine does not know (yet) is not tracked.
+        let Some(liveness) = self.incarnations.get_mut(&incarnation) else {
+            return false;
+        };
+        let is_valid = applied > liveness.applied || applied >= committed;
+        if is_valid {
+            liveness.since = liveness.since.max(sent);
+            liveness.answered = true;
+        }
+        liveness.applied = liveness.applied.max(applied);
+        is_valid
+    }
+
+    /// The origin is known to be gone, so only a later answer can resume it.
+    pub(crate) fn on_process_ended(&mut self, incarnation: IncarnationId) {
+        if let Some(liveness) = self.incarnations.get_mut(&incarnation) {
+            liveness.answered = false;
+        }
+    }
+
+    /// How old an origin is; `None` if it is not open.
+    pub(crate) fn age(&self, incarnation: IncarnationId, now: Instant) -> Option<Duration> {
+        let liveness = self.incarnations.get(&incarnation)?;
+        Some(now.saturating_duration_since(liveness.since))
+    }
+
+    /// The origins that are known to be there.
+    pub(crate) fn live_incarnations(&self, now: Instant) -> Vec<IncarnationId> {
+        self.incarnations
+            .iter()
+            .filter(|(_, liveness)| {
+                liveness.answered && now.saturating_duration_since(liveness.since) <= LIVE_AGE_MAX
+            })
+            .map(|(incarnation, _)| *incarnation)
+            .collect()
+    }
+
+    /// Compares what the machine says of its open origins with what is known of them, and proposes
+    /// until they agree. With each comes whether it needs a resume all the same. To be called about every
+    /// `interval`.
+    pub(crate) fn check(
+        &mut self,
+        now: Instant,
+        interval: Duration,
+        node_lease: Duration,
+        views: impl IntoIterator<Item = (IncarnationView, bool)>,
+    ) -> Vec<LeaderCommand> {
+        let was_paused =
+            now.saturating_duration_since(self.last_check) > interval + PAUSE_THRESHOLD;
+        if was_paused && !planted(Bug::SleepingLeaderExpires) {
+            self.reset(now);
+        }
+        self.last_check = now;
+        let open: BTreeMap<IncarnationId, (bool, bool)> = views
+            .into_iter()
+            .filter_map(|(view, revoked)| Some((view.open?, (view.suspended, revoked))))
+            .collect();
+        self.incarnations
+            .retain(|incarnation, _| open.contains_key(incarnation));
+        let mut commands = Vec::new();
+        for (incarnation, (suspended, revoked)) in open {
+            let liveness = self.incarnations.entry(incarnation).or_insert(Liveness {
+                since: now,
+                answered: false,
+                applied: 0,
+                last_proposal: None,
+            });
+            let elapsed = now.saturating_duration_since(liveness.since);
+            let command = if elapsed > node_lease {
+                LeaderCommand::ExpireIncarnation(incarnation)
+            } else if elapsed > LIVE_AGE_MAX && !suspended {
+                LeaderCommand::SuspendIncarnation(incarnation)
+            } else if elapsed <= LIVE_AGE_MAX && liveness.answered && (suspended || revoked) {
+                LeaderCommand::ResumeIncarnation(incarnation)
+            } else {
+                continue;
+            };
+            if liveness
+                .last_proposal
+                .is_none_or(|at| now.saturating_duration_since(at) >= PROPOSAL_INTERVAL)
+            {
+                liveness.last_proposal = Some(now);
+                commands.push(command);
+            }
+        }
+        commands
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_types::{Epoch, NodeId};
+
+    use super::*;
+
+    const LEASE: Duration = Duration::from_secs(10);
+    const STEP: Duration = Duration::from_millis(100);
+
+    /// A leader that looks every 100 ms at one open origin of node 7.
+    struct Fixture {
+        start: Instant,
+        now: Instant,
+        liveness: LivenessTracker,
+        suspended: bool,
+        revoked: bool,
+    }
+
+    fn incarnation() -> IncarnationId {
+        IncarnationId {
+            node: NodeId(7),
+            epoch: Epoch(3),
+        }
+    }
+
+    impl Fixture {
+        fn new() -> Self {
+            let now = Instant::now();
+            let mut fixture = Self {
+                start: now,
+                now,
+                liveness: LivenessTracker::new(now),
+                suspended: false,
+                revoked: false,
+            };
+            fixture.check();
+            fixture
+        }
+
+        fn check(&mut self) -> Vec<LeaderCommand> {
+            let view = IncarnationView {
+                node: NodeId(7),
+                highest_epoch: Epoch(3),
+                open: Some(incarnation()),
+                last_seq: 0,
+                suspended: self.suspended,
+            };
+            self.liveness
+                .check(self.now, STEP, LEASE, [(view, self.revoked)])
+        }
+
+        /// What is proposed until `ms` after the beginning.
+        fn advance_to(&mut self, ms: u64) -> Vec<LeaderCommand> {
+            let mut commands = Vec::new();
+            while self.now < self.start + Duration::from_millis(ms) {
+                self.now += STEP;
+                commands.extend(self.check());
+            }
+            commands
+        }
+
+        fn pong(&mut self, sent_ms: u64, committed: u64, applied: u64) {
+            let sent = self.start + Duration::from_millis(sent_ms);
+            self.liveness
+                .on_pong(incarnation(), sent, committed, applied);
+        }
+    }
+
+    #[test]
+    fn an_unreachable_node_is_suspended_then_expired() {
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.advance_to(1_500), []);
+        assert_eq!(
+            fixture.advance_to(1_600),
+            [LeaderCommand::SuspendIncarnation(incarnation())]
+        );
+        fixture.suspended = true;
+        assert_eq!(fixture.advance_to(10_000), []);
+        assert_eq!(
+            fixture.advance_to(10_100),
+            [LeaderCommand::ExpireIncarnation(incarnation())]
+        );
+        assert_eq!(
+            fixture.advance_to(10_200),
+            [],
+            "the command is not repeated at every check"
+        );
+        assert_eq!(
+            fixture.advance_to(10_300),
+            [LeaderCommand::ExpireIncarnation(incarnation())],
+            "the command is repeated until it is applied"
+        );
+    }
+
+    #[test]
+    fn age_is_measured_from_when_the_answered_ping_was_sent() {
+        let mut fixture = Fixture::new();
+        fixture.advance_to(1_000);
+        // It travelled for 900 ms.
+        fixture.pong(100, 5, 5);
+        assert_eq!(
+            fixture.liveness.age(incarnation(), fixture.now),
+            Some(Duration::from_millis(900))
+        );
+        assert_eq!(
+            fixture.advance_to(1_700),
+            [LeaderCommand::SuspendIncarnation(incarnation())]
+        );
+    }
+
+    #[test]
+    fn a_node_whose_apply_is_stuck_is_not_live() {
+        let mut fixture = Fixture::new();
+        fixture.pong(0, 5, 5);
+        fixture.advance_to(1_000);
+        fixture.pong(900, 9, 5);
+        assert_eq!(
+            fixture.advance_to(1_600),
+            [LeaderCommand::SuspendIncarnation(incarnation())]
+        );
+        fixture.suspended = true;
+        fixture.pong(1_500, 9, 6);
+        assert_eq!(
+            fixture.advance_to(1_800),
+            [LeaderCommand::ResumeIncarnation(incarnation())],
+            "its applied index advanced"
+        );
+    }
+
+    /// Its lease was withdrawn, and the entry that was to suspend it may be lost.
+    #[test]
+    fn a_lost_suspension_is_repeated_or_followed_by_a_resume() {
+        let mut fixture = Fixture::new();
+        fixture.advance_to(1_600);
+        fixture.revoked = true;
+        assert_eq!(
+            fixture.advance_to(1_800),
+            [LeaderCommand::SuspendIncarnation(incarnation())]
+        );
+        fixture.pong(1_700, 0, 0);
+        assert_eq!(
+            fixture.advance_to(2_000),
+            [LeaderCommand::ResumeIncarnation(incarnation())]
+        );
+    }
+
+    #[test]
+    fn a_pong_from_before_the_process_ended_does_not_resume_it() {
+        let mut fixture = Fixture::new();
+        fixture.pong(0, 0, 0);
+        fixture.liveness.on_process_ended(incarnation());
+        fixture.suspended = true;
+        assert_eq!(fixture.advance_to(1_000), []);
+        fixture.pong(1_000, 0, 0);
+        assert_eq!(
+            fixture.advance_to(1_100),
+            [LeaderCommand::ResumeIncarnation(incarnation())]
+        );
+    }
+
+    #[test]
+    fn a_new_leader_resumes_only_nodes_that_have_replied() {
+        let mut fixture = Fixture::new();
+        fixture.suspended = true;
+        assert_eq!(fixture.advance_to(1_500), []);
+    }
+
+    #[test]
+    fn a_paused_leader_resets_all_ages() {
+        let mut fixture = Fixture::new();
+        fixture.pong(0, 0, 0);
+        fixture.now += Duration::from_secs(60);
+        assert_eq!(fixture.check(), []);
+        let age = fixture.liveness.age(incarnation(), fixture.now);
+        assert_eq!(age, Some(Duration::ZERO));
+        assert_eq!(fixture.liveness.live_incarnations(fixture.now), []);
+    }
+}

@@ -1,0 +1,70 @@
+//! Suspends the origins of nodes whose process is known to have ended, without waiting for their silence.
+//!
+//! A stream also closes at every election, so its end only prompts a question to the node. The leader proposes nothing
+//! until it has the answer, because the next entry could give a job to a worker of the dead node.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+use tonic::Code;
+use trellis_queue::LeaderCommand;
+use trellis_types::{ConnectionId, IncarnationId, SessionId};
+
+use super::LeaderTask;
+use crate::{PeerCalls, leader::liveness_log::log_liveness_changes};
+
+/// A dead process is refused within a round trip. Silence is left to `Presence`.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
+
+impl LeaderTask {
+    /// Asks the nodes of the selected origins whether they still exist, and suspends those that do not.
+    pub(super) async fn suspend_dead(&mut self, select: impl Fn(IncarnationId) -> bool) {
+        let Some(peers) = self.context.peers().filter(|_| !self.quorum_lost()) else {
+            return;
+        };
+        let active: Vec<IncarnationId> = self.consensus.with_machine(|machine| {
+            let active = machine.incarnations().filter(|view| !view.suspended);
+            active.filter_map(|view| view.open).collect()
+        });
+        let suspects = active
+            .into_iter()
+            .filter(|incarnation| incarnation.node != self.context.node_id && select(*incarnation));
+        let probes = suspects.map(async |incarnation| {
+            let is_dead = timeout(PROBE_TIMEOUT, is_dead(&*peers, incarnation)).await;
+            is_dead.unwrap_or(false).then_some(incarnation)
+        });
+        let dead: Vec<IncarnationId> = join_all(probes).await.into_iter().flatten().collect();
+        if dead.is_empty() {
+            return;
+        }
+        for incarnation in &dead {
+            self.liveness.on_process_ended(*incarnation);
+        }
+        let commands: Vec<_> = dead
+            .into_iter()
+            .map(LeaderCommand::SuspendIncarnation)
+            .collect();
+        log_liveness_changes(&commands, &self.consensus.membership());
+        self.propose_incarnation_changes(commands).await;
+    }
+}
+
+/// Asks twice, because the first request can fail on a connection that broke earlier.
+async fn is_dead(peers: &dyn PeerCalls, incarnation: IncarnationId) -> bool {
+    let connection = ConnectionId(0);
+    for _ in 0..2 {
+        match peers
+            .has_session(SessionId {
+                incarnation,
+                connection,
+            })
+            .await
+        {
+            Ok(reply) => return !reply.incarnation_exists,
+            Err(status) if status.code() == Code::Unimplemented => return false,
+            Err(_) => {}
+        }
+    }
+    true
+}

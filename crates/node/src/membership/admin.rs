@@ -1,0 +1,335 @@
+//! Changes of members as people and newcomers ask for them.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::timeout;
+use tonic::Status;
+use tracing::{info, warn};
+use trellis_consensus::{Consensus, Member};
+use trellis_queue::LeaderCommand;
+use trellis_rpc::{ChannelKind, pb};
+use trellis_types::NodeId;
+
+use super::{
+    ClusterContext, MembershipError, cluster_view, convert,
+    probe::{describe_rpc_error, no_leader_reason},
+};
+
+/// How long one committed change, its forwarding included, may take.
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a request is passed on towards the leader: once is enough unless it moves meanwhile.
+pub(crate) const HOPS_MAX: u32 = 3;
+
+/// A member whose report is older does not count as living.
+pub(crate) const LIVE_REPORT_AGE_MAX: Duration = Duration::from_millis(1_500);
+
+/// A transfer of leadership that has not happened after this time did not work.
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How a change ended.
+pub(crate) type AdminResult = Result<String, AdminError>;
+
+/// Why a change was not made.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct AdminError {
+    /// What to do about it.
+    pub reason: String,
+    /// Whether asking again later may help.
+    pub retryable: bool,
+}
+
+impl AdminError {
+    pub(super) fn retryable(reason: impl Into<String>) -> Self {
+        Self {
+            reason: reason.into(),
+            retryable: true,
+        }
+    }
+
+    fn permanent(reason: impl Into<String>) -> Self {
+        Self {
+            reason: reason.into(),
+            retryable: false,
+        }
+    }
+}
+
+impl From<MembershipError> for AdminError {
+    fn from(error: MembershipError) -> Self {
+        let retryable = matches!(
+            error,
+            MembershipError::JoinInProgress(_)
+                | MembershipError::NameTaken { .. }
+                | MembershipError::NoMajority { .. }
+        );
+        Self {
+            reason: error.to_string(),
+            retryable,
+        }
+    }
+}
+
+pub(crate) fn change_reply(result: AdminResult) -> pb::ChangeReply {
+    match result {
+        Ok(message) => pb::ChangeReply {
+            summary: message,
+            error: None,
+            retryable: false,
+        },
+        Err(AdminError { reason, retryable }) => pb::ChangeReply {
+            summary: String::new(),
+            error: Some(reason),
+            retryable,
+        },
+    }
+}
+
+pub(crate) fn no_leader_reply(context: &ClusterContext) -> pb::ChangeReply {
+    change_reply(Err(AdminError::retryable(no_leader_reason(context))))
+}
+
+/// The leader that this node hears, if it is another one and the request may still be passed on.
+pub(crate) fn forward_target(context: &ClusterContext, hops: u32) -> Option<(NodeId, String)> {
+    let leader = context
+        .active_leader()
+        .filter(|leader| *leader != context.id() && hops > 0)?;
+    let member = context.membership().members.remove(&leader)?;
+    Some((leader, member.address))
+}
+
+/// Carries a change out if this node leads, else passes it on to who does.
+pub(crate) async fn execute_or_forward(
+    context: &Arc<ClusterContext>,
+    request: pb::ChangeRequest,
+) -> Result<pb::ChangeReply, Status> {
+    use pb::change_request::Change;
+    if context.leader_term().is_some() {
+        return Ok(change_reply(match request.change {
+            Some(Change::Add(address)) => invite(context, &address).await,
+            Some(Change::Remove(pb::change_request::Removal { member, force })) => {
+                remove(context, &member, force).await
+            }
+            Some(Change::TransferLeader(to)) => transfer_leadership(context, &to).await,
+            None => Err(AdminError::permanent(
+                "this version does not support the requested change; upgrade the node",
+            )),
+        }));
+    }
+    let Some((leader, address)) = forward_target(context, request.hops_left) else {
+        return Ok(no_leader_reply(context));
+    };
+    let request = pb::ChangeRequest {
+        hops_left: request.hops_left - 1,
+        ..request
+    };
+    let call = async {
+        let mut peer = context
+            .peers
+            .peer_client(leader, &address, ChannelKind::Control)?;
+        peer.change(request).await
+    };
+    match timeout(CHANGE_TIMEOUT, call).await {
+        Ok(response) => response.map(tonic::Response::into_inner),
+        Err(_) => Ok(change_reply(Err(AdminError::retryable(format!(
+            "the leader at {address} does not respond"
+        ))))),
+    }
+}
+
+fn require_consensus(context: &ClusterContext) -> Result<&Consensus, AdminError> {
+    let consensus = context.consensus.get();
+    consensus.ok_or_else(|| AdminError::retryable("this node is still starting"))
+}
+
+/// A newcomer becomes a learner; the leader takes it from there.
+pub(crate) async fn add_learner(
+    context: &Arc<ClusterContext>,
+    candidate: Member,
+    level: u32,
+) -> AdminResult {
+    let consensus = require_consensus(context)?;
+    let _guard = context.change_lock.lock().await;
+    let cluster_view = cluster_view(context, consensus);
+    let retired = context.applied_info.is_retired(candidate.id);
+    let Member { id, name, .. } = candidate.clone();
+    if cluster_view.check_join(&candidate, level, retired)? {
+        return Ok(format!("{name} ({id}) is already a member"));
+    }
+    if cluster_view.membership.voters.len() > 1 {
+        return Err(AdminError::retryable(
+            "another membership change is in progress",
+        ));
+    }
+    await_commit(consensus.add_learner(candidate)).await?;
+    info!(%id, name, "added a learner");
+    Ok(format!("added {name} ({id}) as a learner"))
+}
+
+/// Invites the node at `address`; it joins by itself then.
+async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
+    let cluster = context
+        .cluster()
+        .ok_or_else(|| AdminError::retryable("this node is not bound to a cluster"))?;
+    // The newcomer asks any of them; who answers passes it on to the leader.
+    let via: Vec<String> = context
+        .membership()
+        .members
+        .into_values()
+        .map(|member| member.address)
+        .collect();
+    let request = pb::InviteRequest {
+        cluster: convert::encode_cluster_id(cluster),
+        via,
+    };
+    let call = async {
+        let mut peer =
+            context
+                .peers
+                .peer_client(NodeId::default(), address, ChannelKind::Control)?;
+        peer.invite(request).await
+    };
+    let pb::InviteReply { node, name, error } = match timeout(TRANSFER_TIMEOUT, call).await {
+        Ok(Ok(reply)) => reply.into_inner(),
+        Ok(Err(status)) => {
+            return Err(AdminError::retryable(format!(
+                "no waiting node responds at {address}: {}; expected its peer address (peer_address or peer_listen, \
+                 port 11301 by default)",
+                describe_rpc_error(&status)
+            )));
+        }
+        Err(_) => return Err(AdminError::retryable(format!("{address} does not respond"))),
+    };
+    match error {
+        Some(reason) => Err(AdminError::permanent(reason)),
+        None => Ok(format!("invited {name} ({}) to join", NodeId(node))),
+    }
+}
+
+async fn remove(context: &Arc<ClusterContext>, name_or_id: &str, force: bool) -> AdminResult {
+    let consensus = require_consensus(context)?;
+    let member = {
+        let _guard = context.change_lock.lock().await;
+        let cluster_view = cluster_view(context, consensus);
+        let member = cluster_view.find_member(name_or_id)?;
+        cluster_view.check_remove(&member, force)?;
+        if cluster_view.membership.voters.len() > 1 {
+            return Err(AdminError::retryable(
+                "another membership change is in progress",
+            ));
+        }
+        if member.id != context.id() {
+            await_commit(consensus.remove(member.id)).await?;
+            info!(id = %member.id, name = member.name, "member removed");
+            let commands = vec![LeaderCommand::RetireNode(member.id)];
+            // The leader does it again if this is lost.
+            if let Err(error) = propose(context, commands).await {
+                warn!(id = %member.id, error, "the removed member's ID is not recorded as retired yet");
+            }
+            return Ok(format!("removed {} ({})", member.name, member.id));
+        }
+        member
+    };
+    // A leader does not remove itself: its successor does.
+    transfer_leadership(context, "").await?;
+    Err(AdminError::retryable(format!(
+        "{} was the leader and has transferred leadership; repeat the request to remove it",
+        member.name
+    )))
+}
+
+/// Hands leadership to the named voter, or to the most advanced one.
+pub(crate) async fn transfer_leadership(
+    context: &Arc<ClusterContext>,
+    name_or_id: &str,
+) -> AdminResult {
+    let consensus = require_consensus(context)?;
+    let cluster_view = cluster_view(context, consensus);
+    let requested = match name_or_id {
+        "" => None,
+        name => Some(cluster_view.find_member(name)?),
+    };
+    if requested
+        .as_ref()
+        .is_some_and(|member| member.id == context.id())
+    {
+        return Ok(format!("{} is already the leader", context.name()));
+    }
+    let to = cluster_view
+        .transferee(requested.as_ref().map(|member| member.id))
+        .ok_or_else(|| {
+            AdminError::retryable(match &requested {
+                Some(member) => format!("{} is not a reachable voter", member.name),
+                None => "no other voter is reachable".to_owned(),
+            })
+        })?;
+    transfer_to(context, consensus, to).await
+}
+
+/// Waits until `to` is level, hands over, and waits until another one leads: `to`, or it did not
+/// work.
+pub(crate) async fn transfer_to(
+    context: &ClusterContext,
+    consensus: &Consensus,
+    to: NodeId,
+) -> AdminResult {
+    let name = match context.membership().members.remove(&to) {
+        Some(member) => member.name,
+        None => to.to_string(),
+    };
+    let mut role = consensus.role();
+    let transfer = async {
+        consensus
+            .transfer_leader(to)
+            .await
+            .map_err(|error| error.to_string())?;
+        let new_role = role
+            .wait_for(|role| role.followed_leader().is_some())
+            .await
+            .map_err(|_| "consensus has stopped".to_owned())?;
+        match new_role.followed_leader() {
+            Some(leader) if leader != to => Err(format!("node {leader} became the leader instead")),
+            _ => Ok(()),
+        }
+    };
+    match timeout(TRANSFER_TIMEOUT, transfer).await {
+        Ok(Ok(())) => {
+            info!(to = name, "leadership transferred");
+            Ok(format!("{name} is now the leader"))
+        }
+        Ok(Err(reason)) => Err(AdminError::retryable(format!(
+            "{name} could not take over: {reason}"
+        ))),
+        Err(_) => Err(AdminError::retryable(format!(
+            "{name} did not take over in time"
+        ))),
+    }
+}
+
+pub(super) async fn await_commit<E: std::fmt::Display>(
+    change: impl Future<Output = Result<(), E>>,
+) -> Result<(), AdminError> {
+    match timeout(CHANGE_TIMEOUT, change).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(error)) => Err(AdminError::retryable(error.to_string())),
+        Err(_) => Err(AdminError::retryable(
+            "timed out waiting for a majority; the change may still take effect",
+        )),
+    }
+}
+
+pub(crate) async fn propose(
+    context: &ClusterContext,
+    commands: Vec<LeaderCommand>,
+) -> Result<(), String> {
+    let data_plane = context
+        .data_plane
+        .get()
+        .ok_or("this node is still starting")?;
+    match timeout(CHANGE_TIMEOUT, data_plane.propose(commands)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error),
+        Err(_) => Err("timed out waiting for a majority".to_owned()),
+    }
+}

@@ -1,0 +1,238 @@
+//! How a node without a log entry comes to a cluster: it forms one with the other initial members, is bound to
+//! one that another forms, or asks to be taken in.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use futures::future::join_all;
+use tokio::time::timeout;
+use tracing::info;
+use trellis_consensus::Member;
+use trellis_queue::FEATURE_LEVEL;
+use trellis_rpc::{ChannelKind, ClusterId, is_sender_removed, pb};
+use trellis_types::NodeId;
+
+use super::{
+    BootstrapStep, CHANGE_TIMEOUT, ClusterContext, DiscoveryRound, HOPS_MAX, HelloError, Seed,
+    Stage, convert, missing,
+    probe::describe_rpc_error,
+    startup_task::{Backoff, REQUEST_TIMEOUT, send_hello},
+};
+
+/// A cluster that is about to be formed.
+pub(super) struct InitialCluster {
+    pub(super) members: Vec<Member>,
+    /// The highest feature level that all of them understand; 0 if one has not told.
+    pub(super) level: u32,
+}
+
+/// Binds the node to a cluster, and says whom it is to initialise that with, if it is.
+pub(super) async fn bootstrap_or_join(
+    context: &Arc<ClusterContext>,
+    extra_addresses: &mut Vec<String>,
+) -> Option<InitialCluster> {
+    let mut backoff = Backoff::new();
+    if context.bootstrap.is_alone() && context.cluster().is_none() {
+        missing::listen_for_cluster(context).await;
+    }
+    loop {
+        let outcome = match discover(context).await {
+            BootstrapStep::Initialize(bound) => {
+                bind_initial_members(context, bound).await.map(Some)
+            }
+            BootstrapStep::AwaitFirstEntry(cluster) | BootstrapStep::AlreadyMember(cluster) => {
+                bind(context, cluster).await.map(|()| None)
+            }
+            BootstrapStep::Join { cluster, via } => {
+                extra_addresses.clone_from(&via);
+                join(context, cluster, &via).await.map(|()| None)
+            }
+            BootstrapStep::Wait(reason) => Err(reason),
+        };
+        match outcome {
+            Ok(initial_cluster) => return initial_cluster,
+            Err(reason) => context.set_stage(Stage::Bootstrapping(reason)),
+        }
+        backoff.wait(context).await;
+    }
+}
+
+async fn discover(context: &ClusterContext) -> BootstrapStep {
+    let mut config = context.bootstrap.clone();
+    config
+        .join
+        .extend(context.invited_via.lock().iter().cloned());
+    let addresses = config.addresses();
+    let calls = addresses.into_iter().map(async |address| {
+        let responses = send_hello(context, NodeId::default(), &address).await;
+        (address, responses)
+    });
+    let responses: BTreeMap<_, _> = join_all(calls).await.into_iter().collect();
+    config.next_step(&DiscoveryRound {
+        bound_cluster: context.cluster(),
+        responses,
+        expected_elsewhere: context.expected_elsewhere.get().cloned(),
+    })
+}
+
+/// For a node that takes part without a log entry and waits for its cluster to be formed: asks to join if that cluster
+/// already exists without it. After a restore, the empty nodes are a majority of the initial members and can reach this
+/// state while the restored node is unreachable.
+pub(super) async fn join_if_cluster_exists(context: &Arc<ClusterContext>) {
+    if let BootstrapStep::Join { cluster, via } = discover(context).await
+        && let Err(reason) = join(context, cluster, &via).await
+    {
+        info!(%cluster, why = reason, "cannot join the cluster yet");
+    }
+}
+
+async fn bind(context: &Arc<ClusterContext>, cluster: ClusterId) -> Result<(), String> {
+    let _guard = context.bind_lock.lock().await;
+    match context.cluster() {
+        // The round that led here is out of date.
+        Some(other) if other != cluster => Err(format!("bound to cluster {other} in the meantime")),
+        _ => context
+            .bind(cluster)
+            .await
+            .map_err(|error| format!("cannot bind to the cluster: {error}")),
+    }
+}
+
+/// The smallest name binds itself, then has all others bind themselves; only then may it
+/// initialise.
+async fn bind_initial_members(
+    context: &Arc<ClusterContext>,
+    bound: Option<ClusterId>,
+) -> Result<InitialCluster, String> {
+    let cluster = bound.unwrap_or_else(|| ClusterId(rand::random::<u128>().max(1)));
+    bind(context, cluster).await?;
+    let config = &context.bootstrap;
+    let others = config
+        .initial_members
+        .iter()
+        .filter(|seed| seed.name != config.name);
+    let bound = others.map(|seed| send_bind(context, cluster, seed));
+    let mut members = vec![context.local_member()];
+    let mut level = FEATURE_LEVEL;
+    for other in join_all(bound).await {
+        let (other, member_level) = other?;
+        members.push(other);
+        level = level.min(member_level);
+    }
+    let ids: BTreeSet<NodeId> = members.iter().map(|member| member.id).collect();
+    if ids.len() < members.len() {
+        return Err(
+            "two initial members have the same node ID; check whether a data directory was copied"
+                .to_owned(),
+        );
+    }
+    Ok(InitialCluster { members, level })
+}
+
+/// The member, and the feature level that it understands.
+async fn send_bind(
+    context: &ClusterContext,
+    cluster: ClusterId,
+    seed: &Seed,
+) -> Result<(Member, u32), String> {
+    let Seed { name, address } = seed;
+    let initial = context.bootstrap.initial_members.iter();
+    let request = pb::BindRequest {
+        cluster: convert::encode_cluster_id(cluster),
+        from_name: context.name().to_owned(),
+        initial_members: initial
+            .map(|seed| pb::Seed {
+                name: seed.name.clone(),
+                address: seed.address.clone(),
+            })
+            .collect(),
+    };
+    let call = async {
+        let mut peer =
+            context
+                .peers
+                .peer_client(NodeId::default(), address, ChannelKind::Control)?;
+        peer.bind(request).await
+    };
+    let reply = match timeout(REQUEST_TIMEOUT, call).await {
+        Ok(Ok(reply)) => reply.into_inner(),
+        Ok(Err(status)) => {
+            return Err(format!(
+                "{name} at {address}: {}",
+                describe_rpc_error(&status)
+            ));
+        }
+        Err(_) => return Err(format!("{name} at {address} does not respond")),
+    };
+    if let Some(refused) = reply.error {
+        return Err(refused);
+    }
+    if reply.name != *name {
+        return Err(format!(
+            "the node at {address} is named {:?}, not {name:?}",
+            reply.name
+        ));
+    }
+    let member = Member {
+        id: NodeId(reply.node),
+        name: name.clone(),
+        address: address.clone(),
+    };
+    Ok((member, reply.level))
+}
+
+/// Binds, then asks the cluster to take this node in. `Ok` once it is a learner.
+async fn join(
+    context: &Arc<ClusterContext>,
+    cluster: ClusterId,
+    via: &[String],
+) -> Result<(), String> {
+    bind(context, cluster).await?;
+    let mut reason = "no node responds".to_owned();
+    for address in via {
+        let request = pb::JoinRequest {
+            cluster: convert::encode_cluster_id(cluster),
+            member: Some((&context.local_member()).into()),
+            level: FEATURE_LEVEL,
+            hops_left: HOPS_MAX,
+        };
+        let call = async {
+            let mut peer =
+                context
+                    .peers
+                    .peer_client(NodeId::default(), address, ChannelKind::Control)?;
+            peer.join(request).await
+        };
+        // The answer waits for a committed change.
+        reason = match timeout(CHANGE_TIMEOUT, call).await {
+            Ok(Ok(reply)) => match reply.into_inner() {
+                pb::ChangeReply {
+                    error: None,
+                    summary,
+                    ..
+                } => {
+                    info!(%cluster, via = address, done = summary, "joining");
+                    return Ok(());
+                }
+                pb::ChangeReply {
+                    error: Some(refused),
+                    ..
+                } => refused,
+            },
+            Ok(Err(status)) if is_sender_removed(&status) => {
+                let reported_by = address.clone();
+                let error = HelloError::Removed {
+                    id: context.id(),
+                    reported_by,
+                };
+                context.stop(error.clone().into());
+                error.to_string()
+            }
+            Ok(Err(status)) => format!("{address}: {}", describe_rpc_error(&status)),
+            Err(_) => format!("{address} does not respond"),
+        };
+    }
+    Err(reason)
+}

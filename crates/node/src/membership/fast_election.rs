@@ -1,0 +1,360 @@
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+use trellis_consensus::{Consensus, Member, Membership, Position, Role};
+use trellis_rpc::{ChannelKind, pb};
+use trellis_types::NodeId;
+
+use super::ClusterContext;
+
+/// How long the others may take to look at the leader themselves.
+const POLL_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Rounds of questions for one leader: the one who should stand may itself be gone.
+const POLL_ROUNDS_MAX: u32 = 10;
+
+/// Between two rounds, and between two attempts to hold on to the leader.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// What a voter says of a leader whose process may be gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LeaderOpinion {
+    /// It finds it gone, too.
+    pub(crate) leader_gone: bool,
+    /// It would lead.
+    pub(crate) can_lead: bool,
+    /// The end of its log.
+    pub(crate) last_log: Option<Position>,
+}
+
+/// Who stands in for a leader whose process is gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ElectionDecision {
+    /// This node, at once.
+    Campaign,
+    /// That one, which has more of the log or, of equals, the greater id.
+    Defer(NodeId),
+    /// Too few find it gone, or nobody would lead: the usual election will tell.
+    Undecided,
+}
+
+/// Who stands: of a majority, this node included, that finds the leader gone, the willing one with
+/// the greatest (last log id, node id). Source: design 14.
+pub(crate) fn choose_candidate(
+    own_id: NodeId,
+    own: LeaderOpinion,
+    membership: &Membership,
+    opinions: &BTreeMap<NodeId, LeaderOpinion>,
+) -> ElectionDecision {
+    if !membership.is_voter(own_id) {
+        return ElectionDecision::Undecided;
+    }
+    let agreeing = opinions.iter().filter(|(_, opinion)| opinion.leader_gone);
+    let mut agreeing: BTreeMap<NodeId, LeaderOpinion> =
+        agreeing.map(|(id, opinion)| (*id, *opinion)).collect();
+    agreeing.insert(own_id, own);
+    let ids: BTreeSet<NodeId> = agreeing.keys().copied().collect();
+    if !membership.is_majority(&ids) {
+        return ElectionDecision::Undecided;
+    }
+    let candidates = agreeing
+        .into_iter()
+        .filter(|(id, opinion)| opinion.can_lead && membership.is_voter(*id));
+    match candidates.max_by_key(|(id, opinion)| (opinion.last_log, *id)) {
+        Some((id, _)) if id == own_id => ElectionDecision::Campaign,
+        Some((id, _)) => ElectionDecision::Defer(id),
+        None => ElectionDecision::Undecided,
+    }
+}
+
+/// Holds on to each leader; when the hold breaks and a new connection is refused, sees to it that
+/// somebody stands at once instead of waiting for the lease to run out. Never returns.
+///
+/// Wrong suspicion does no harm: reads never rest on leases.
+pub(crate) async fn watch_leader(context: Arc<ClusterContext>, consensus: Consensus) {
+    let mut role = consensus.role();
+    let mut campaigned_term = 0;
+    loop {
+        let current = *role.borrow_and_update();
+        if let Role::Follower {
+            term,
+            leader: Some(leader),
+        } = current
+            && let Some(member) = context.membership().members.remove(&leader)
+        {
+            tokio::select! {
+                () = wait_for_disconnect(&context, &member) => {
+                    if context.peers.is_connection_refused(&member.address).await
+                        && *role.borrow() == current
+                        && campaigned_term < term
+                        && run_fast_election(&context, &consensus, &member, term, &mut campaigned_term).await
+                    {
+                        continue;
+                    }
+                    sleep(RETRY_DELAY).await;
+                }
+                changed = role.changed() => if changed.is_err() { return },
+            }
+        } else if role.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns when the connection to the member is broken or can't be made.
+async fn wait_for_disconnect(context: &ClusterContext, member: &Member) {
+    let call = async {
+        let mut peer =
+            context
+                .peers
+                .peer_client(member.id, &member.address, ChannelKind::Control)?;
+        peer.lifeline(pb::LifelineRequest {}).await
+    };
+    if let Ok(Ok(stream)) = timeout(Duration::from_secs(1), call).await {
+        let mut stream = stream.into_inner();
+        while let Ok(Some(_)) = stream.message().await {}
+    }
+}
+
+/// Asks around until somebody leads, this node has stood, or it stays doubtful. `true` if there is
+/// nothing left to do in this term.
+async fn run_fast_election(
+    context: &ClusterContext,
+    consensus: &Consensus,
+    leader: &Member,
+    term: u64,
+    campaigned_term: &mut u64,
+) -> bool {
+    info!(
+        leader = leader.name,
+        term, "the leader's process has exited"
+    );
+    for _ in 0..POLL_ROUNDS_MAX {
+        if !matches!(*consensus.role().borrow(), Role::Follower { term: current_term, .. } if current_term == term)
+        {
+            return true;
+        }
+        let membership = consensus.membership();
+        let voters = membership.all_voters();
+        let others = voters
+            .iter()
+            .filter(|id| **id != context.id() && **id != leader.id);
+        let call = others
+            .filter_map(|id| membership.members.get(id))
+            .map(async |member| {
+                let call = async {
+                    let mut peer = context.peers.peer_client(
+                        member.id,
+                        &member.address,
+                        ChannelKind::Control,
+                    )?;
+                    peer.gone(pb::GoneRequest {
+                        leader: leader.id.0,
+                        term,
+                    })
+                    .await
+                };
+                let reply = timeout(POLL_TIMEOUT, call).await.ok()?.ok()?.into_inner();
+                let opinion = LeaderOpinion {
+                    leader_gone: reply.leader_gone && reply.term == term,
+                    can_lead: !reply.cannot_lead,
+                    last_log: reply.last_log.map(Position::from),
+                };
+                Some((member.id, opinion))
+            });
+        let opinions = join_all(call).await.into_iter().flatten().collect();
+        let own = LeaderOpinion {
+            leader_gone: true,
+            can_lead: context.can_lead(),
+            last_log: consensus.last_log(),
+        };
+        match choose_candidate(context.id(), own, &membership, &opinions) {
+            ElectionDecision::Campaign => {
+                // Once per term, whatever becomes of it.
+                *campaigned_term = term;
+                info!(term, "starting an election to replace the leader");
+                if let Err(error) = consensus.campaign_now().await {
+                    warn!(%error, "cannot start an election");
+                }
+                return true;
+            }
+            ElectionDecision::Defer(_) | ElectionDecision::Undecided => sleep(RETRY_DELAY).await,
+        }
+    }
+    false
+}
+
+/// What this node says when it is asked.
+pub(crate) async fn answer_poll(
+    context: &ClusterContext,
+    leader: NodeId,
+    term: u64,
+) -> pb::GoneReply {
+    let Some(consensus) = context.consensus.get() else {
+        return pb::GoneReply::default();
+    };
+    let role = *consensus.role().borrow();
+    let own_term = consensus.metrics().term;
+    let last_log = consensus.last_log().map(Into::into);
+    let follows =
+        matches!(role, Role::Follower { leader: Some(followed), .. } if followed == leader);
+    let leader_gone = own_term == term
+        && follows
+        && match consensus.membership().members.get(&leader) {
+            Some(member) => {
+                context.peers.is_connection_refused(&member.address).await
+                    || context.is_leader_silent()
+            }
+            None => false,
+        };
+    pb::GoneReply {
+        leader_gone,
+        term: own_term,
+        last_log,
+        cannot_lead: !context.can_lead(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn leader_gone_at(index: u64) -> LeaderOpinion {
+        let last_log = Some(Position {
+            term: 4,
+            leader: NodeId(1),
+            index,
+        });
+        LeaderOpinion {
+            leader_gone: true,
+            can_lead: true,
+            last_log,
+        }
+    }
+
+    fn leader_alive_at(index: u64) -> LeaderOpinion {
+        LeaderOpinion {
+            leader_gone: false,
+            ..leader_gone_at(index)
+        }
+    }
+
+    fn draining_at(index: u64) -> LeaderOpinion {
+        LeaderOpinion {
+            can_lead: false,
+            ..leader_gone_at(index)
+        }
+    }
+
+    /// Node 1 of five led; `me` asks the others.
+    fn decide(
+        own_id: u64,
+        own: LeaderOpinion,
+        others: &[(u64, LeaderOpinion)],
+    ) -> ElectionDecision {
+        let voters = [1, 2, 3, 4, 5].map(NodeId).into();
+        let membership = Membership {
+            voters: vec![voters],
+            ..Membership::default()
+        };
+        let opinions = others
+            .iter()
+            .map(|(id, opinion)| (NodeId(*id), *opinion))
+            .collect();
+        choose_candidate(NodeId(own_id), own, &membership, &opinions)
+    }
+
+    #[test]
+    fn the_longest_log_campaigns_and_the_highest_id_breaks_ties() {
+        let (two, three, five) = (
+            (2, leader_gone_at(10)),
+            (3, leader_gone_at(12)),
+            (5, leader_gone_at(10)),
+        );
+        assert_eq!(
+            decide(2, leader_gone_at(10), &[three, five]),
+            ElectionDecision::Defer(NodeId(3))
+        );
+        assert_eq!(
+            decide(3, leader_gone_at(12), &[two, five]),
+            ElectionDecision::Campaign
+        );
+        assert_eq!(
+            decide(2, leader_gone_at(10), &[(3, leader_gone_at(10)), five]),
+            ElectionDecision::Defer(NodeId(5))
+        );
+        assert_eq!(
+            decide(5, leader_gone_at(10), &[two, (3, leader_gone_at(10))]),
+            ElectionDecision::Campaign
+        );
+    }
+
+    #[test]
+    fn a_minority_cannot_start_a_fast_election() {
+        assert_eq!(
+            decide(2, leader_gone_at(10), &[]),
+            ElectionDecision::Undecided
+        );
+        assert_eq!(
+            decide(2, leader_gone_at(10), &[(3, leader_gone_at(1))]),
+            ElectionDecision::Undecided
+        );
+        let dissenters = [
+            (3, leader_gone_at(1)),
+            (4, leader_alive_at(1)),
+            (5, leader_alive_at(1)),
+        ];
+        assert_eq!(
+            decide(2, leader_gone_at(10), &dissenters),
+            ElectionDecision::Undecided
+        );
+    }
+
+    #[test]
+    fn only_voters_campaign() {
+        let everybody = [
+            (1, leader_gone_at(1)),
+            (2, leader_gone_at(1)),
+            (3, leader_gone_at(1)),
+        ];
+        assert_eq!(
+            decide(9, leader_gone_at(99), &everybody),
+            ElectionDecision::Undecided
+        );
+        let with_learner = [
+            (3, leader_gone_at(10)),
+            (4, leader_gone_at(10)),
+            (9, leader_gone_at(99)),
+        ];
+        let reason = "a learner's log is no matter";
+        assert_eq!(
+            decide(5, leader_gone_at(10), &with_learner),
+            ElectionDecision::Campaign,
+            "{reason}"
+        );
+    }
+
+    #[test]
+    fn a_voter_that_cannot_lead_counts_for_the_majority_but_does_not_campaign() {
+        let others = [(2, leader_gone_at(10)), (5, draining_at(12))];
+        assert_eq!(
+            decide(3, leader_gone_at(10), &others),
+            ElectionDecision::Campaign
+        );
+        assert_eq!(
+            decide(3, draining_at(12), &others),
+            ElectionDecision::Defer(NodeId(2))
+        );
+        let all = [(2, draining_at(10)), (5, draining_at(10))];
+        assert_eq!(
+            decide(3, draining_at(10), &all),
+            ElectionDecision::Undecided
+        );
+    }
+}

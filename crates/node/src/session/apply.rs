@@ -1,0 +1,334 @@
+use std::time::Instant;
+
+use trellis_consensus::BodyStore;
+use trellis_queue::{
+    BatchStatus, CommandReply, CommandStatus, Event, Machine, managed::ManagedReply,
+};
+use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId, TubeName};
+use trellis_wire::beanstalk::Request;
+
+use super::{
+    Phase, SessionTable,
+    batches::PendingItem,
+    pipeline::{RequestState, RevokeOutcome},
+};
+use crate::{CloseReason, DeliveredMessage, SessionReply, SessionRequest};
+
+/// What an entry is heard with.
+pub(crate) struct AppliedEntry<'a> {
+    /// Of which term it is.
+    pub(crate) term: u64,
+    /// It has just applied the entry.
+    pub(crate) machine: &'a Machine,
+    pub(crate) bodies: &'a dyn BodyStore,
+    pub(crate) now: Instant,
+}
+
+impl SessionTable {
+    /// What one entry means to this node's sessions. Called in the order of the log.
+    pub(crate) fn on_entry_applied(&mut self, events: &[Event], entry: &AppliedEntry<'_>) {
+        let now = entry.now;
+        self.delivery.on_entry_applied(entry.term, entry.machine);
+        for event in events {
+            match event {
+                Event::Opened(incarnation) => self.on_incarnation_opened(*incarnation),
+                Event::Ended(incarnation) => self.on_incarnation_ended(*incarnation),
+                Event::Retired(_) => {}
+                Event::Batch {
+                    incarnation,
+                    seq,
+                    status,
+                } => {
+                    if self.phase != Phase::Open(*incarnation) {
+                        self.last_other_work = Some(now);
+                    }
+                    if self.phase == Phase::Open(*incarnation) {
+                        self.on_batch_status(*seq, status, entry);
+                    }
+                }
+                Event::DeferredReply { session, reply } => {
+                    if self.phase == Phase::Open(session.incarnation) {
+                        self.on_wait_ended(session.connection, reply, entry);
+                    }
+                }
+                Event::Revoked { session, job } | Event::TakenOver { session, job } => {
+                    if self.phase == Phase::Open(session.incarnation) {
+                        self.on_reservation_revoked(session.connection, *job, now);
+                    }
+                }
+            }
+        }
+        while let Some(id) = self.dirty_sessions.pop() {
+            self.drive(id, now, None);
+        }
+        self.wake_forwarder_if_ready();
+    }
+
+    fn on_incarnation_ended(&mut self, incarnation: IncarnationId) {
+        if matches!(self.phase, Phase::Open(current) | Phase::Opening(current) if current == incarnation)
+        {
+            self.fence(CloseReason::Fenced);
+        }
+    }
+
+    fn on_batch_status(&mut self, seq: u64, status: &BatchStatus, entry: &AppliedEntry<'_>) {
+        match status {
+            BatchStatus::Duplicate => {}
+            // Should not happen, so what is believed of the stream is wrong: a new one resends.
+            BatchStatus::Gap { .. } => self.stream_resets += 1,
+            // The machine does not know this origin any more.
+            BatchStatus::NotOpen => self.fence(CloseReason::Fenced),
+            BatchStatus::Applied(statuses) => match self.outbound.batches.inflight.front() {
+                Some(batch) if batch.seq == seq => self.on_batch_applied(statuses, entry),
+                Some(batch) if batch.seq > seq => {}
+                // The log is ahead of what this node remembers to have sent.
+                _ => self.fence(CloseReason::Fenced),
+            },
+        }
+    }
+
+    fn on_batch_applied(&mut self, statuses: &[CommandStatus], entry: &AppliedEntry<'_>) {
+        let Some(batch) = self.outbound.batches.inflight.pop_front() else {
+            return;
+        };
+        self.outbound.budget.release(batch.budget_bytes);
+        if let Some(waiting_since) = batch.oldest_waiting_since {
+            self.metrics
+                .observe_commit(entry.now.saturating_duration_since(waiting_since));
+        }
+        for (pending, status) in batch.items.into_iter().zip(statuses) {
+            match pending {
+                PendingItem::Request { connection, slot } => {
+                    self.on_command_status(connection, slot, batch.id, status, entry);
+                }
+                PendingItem::TubeRef { tube, set, waiter } => {
+                    let referenced =
+                        set && matches!(status, CommandStatus::Reply(CommandReply::TubeRefUpdated));
+                    self.outbound.tubes.on_applied(&tube, referenced);
+                    if let Some((connection, slot)) = waiter
+                        && let Some(session) = self.sessions.get_mut(&connection)
+                        && let Some(index) = session.slot_index(slot)
+                    {
+                        session.on_tube_ref_applied(
+                            index,
+                            batch.id,
+                            referenced,
+                            &mut self.outbound,
+                        );
+                        self.mark_dirty(connection);
+                    }
+                }
+                PendingItem::CancelReserve(connection) => {
+                    if let Some(session) = self.sessions.get_mut(&connection) {
+                        session.cancel_pending = false;
+                    }
+                }
+                PendingItem::Identify(..) | PendingItem::KeepPause(_) => {}
+                PendingItem::CloseSession { connection, .. } => self.on_close_applied(connection),
+            }
+        }
+    }
+
+    fn on_command_status(
+        &mut self,
+        id: ConnectionId,
+        slot: u64,
+        batch_id: u64,
+        status: &CommandStatus,
+        entry: &AppliedEntry<'_>,
+    ) {
+        let now = entry.now;
+        let Some(session) = self.sessions.get_mut(&id) else {
+            if let CommandStatus::Reply(command_reply) = status {
+                self.undelivered_leases
+                    .extend(leased_queue(command_reply, entry.machine));
+            }
+            return;
+        };
+        let Some(index) = session.slot_index(slot) else {
+            return;
+        };
+        // Taken back behind a Skipped one: it rides in another batch, or will.
+        if !matches!(session.slots[index].state, RequestState::Submitted { batch: submitted_in } if submitted_in == batch_id)
+        {
+            return;
+        }
+        match status {
+            CommandStatus::Reply(CommandReply::KickedChunk { count, remaining }) => {
+                let others_active = crate::is_other_work_recent(self.last_other_work, now);
+                match session.on_kick_chunk_applied(index, (*count, *remaining), now, others_active)
+                {
+                    Ok(reply) => session.complete(index, reply),
+                    Err(resume_at) if resume_at > now => {
+                        self.throttled_kicks.push((resume_at, id));
+                        self.effects.kick_throttled = true;
+                    }
+                    Err(_) => {}
+                }
+            }
+            CommandStatus::Reply(CommandReply::ReservedBy(holder)) => {
+                session.await_holder(index, *holder, &mut self.outbound);
+            }
+            CommandStatus::Reply(command_reply) => {
+                self.last_other_work = Some(now);
+                let reply = to_session_reply(command_reply, entry);
+                let request = &session.slots[index].request;
+                if matches!(
+                    (request, &reply),
+                    (
+                        SessionRequest::Beanstalk(Request::ReserveJob(_)),
+                        SessionReply::Reserved { .. }
+                    )
+                ) {
+                    session.mark_worker(&mut self.counters);
+                }
+                session.complete(index, reply);
+                if delivers_jobs(command_reply)
+                    && let Some(lease) = self.delivery.missing_lease()
+                {
+                    session.withhold(index, lease);
+                    self.delivery.withholding_sessions.push(id);
+                }
+            }
+            CommandStatus::Blocked => session.on_blocked(index),
+            CommandStatus::Skipped => session.on_skipped(index, &mut self.outbound),
+            // Never the verdict of a call that somebody waits for.
+            CommandStatus::NoReply => session.complete(index, SessionReply::InternalError),
+        }
+        if !std::mem::replace(&mut session.dirty, true) {
+            self.dirty_sessions.push(id);
+        }
+    }
+
+    fn on_wait_ended(
+        &mut self,
+        id: ConnectionId,
+        command_reply: &CommandReply,
+        entry: &AppliedEntry<'_>,
+    ) {
+        if let Some(session) = self.sessions.get_mut(&id)
+            && let Some(index) = session.first_blocked_index()
+        {
+            let reserved_job = match command_reply {
+                CommandReply::Reserved { job, .. } => Some(*job),
+                _ => None,
+            };
+            if let Some(job) = reserved_job
+                && self.delivery.is_enabled()
+                && (session.has_hung_up || session.reply_queue.has_hung_up())
+            {
+                session.on_job_after_hang_up(index, job);
+            } else {
+                session.complete(index, to_session_reply(command_reply, entry));
+                if delivers_jobs(command_reply)
+                    && let Some(lease) = self.delivery.missing_lease()
+                {
+                    session.withhold(index, lease);
+                    self.delivery.withholding_sessions.push(id);
+                }
+            }
+            self.mark_dirty(id);
+        } else {
+            self.undelivered_leases
+                .extend(leased_queue(command_reply, entry.machine));
+        }
+    }
+
+    fn on_reservation_revoked(&mut self, id: ConnectionId, job: JobId, now: Instant) {
+        let Some(session) = self.sessions.get_mut(&id) else {
+            return;
+        };
+        match session.on_reservation_revoked(job, now, &mut self.outbound) {
+            RevokeOutcome::Unaffected => {}
+            RevokeOutcome::Requeued => self.mark_dirty(id),
+            RevokeOutcome::MustClose => self.close(id, Some(CloseReason::Fenced)),
+        }
+    }
+
+    fn mark_dirty(&mut self, id: ConnectionId) {
+        if let Some(session) = self.sessions.get_mut(&id)
+            && !std::mem::replace(&mut session.dirty, true)
+        {
+            self.dirty_sessions.push(id);
+        }
+    }
+}
+
+/// Whether somebody begins to work when he hears this.
+fn delivers_jobs(command_reply: &CommandReply) -> bool {
+    match command_reply {
+        CommandReply::Reserved { .. } => true,
+        CommandReply::Managed(managed) => {
+            matches!(&**managed, ManagedReply::Pulled(pulled) if !pulled.is_empty())
+        }
+        _ => false,
+    }
+}
+
+/// The queue whose messages an answer leases, if it does.
+fn leased_queue(command_reply: &CommandReply, machine: &Machine) -> Option<TubeName> {
+    let CommandReply::Managed(managed) = command_reply else {
+        return None;
+    };
+    let ManagedReply::Pulled(pulled) = &**managed else {
+        return None;
+    };
+    let mut messages = pulled
+        .iter()
+        .filter_map(|pulled_message| machine.message(pulled_message.job));
+    let leased = messages.find(|message| message.holder == Some(SessionId::default()));
+    leased.map(|message| message.queue)
+}
+
+/// A word of the machine as a client hears it. A body is owed from here on.
+fn to_session_reply(command_reply: &CommandReply, entry: &AppliedEntry<'_>) -> SessionReply {
+    let bodies = entry.bodies;
+    match command_reply {
+        CommandReply::Inserted(job) => SessionReply::Inserted(*job),
+        CommandReply::Reserved {
+            job,
+            body_bytes,
+            trailer_bytes,
+            ..
+        } => SessionReply::Reserved {
+            job: *job,
+            body: bodies
+                .pin_body(*job, *body_bytes)
+                .without_trailer(*trailer_bytes),
+        },
+        CommandReply::DeadlineSoon => SessionReply::DeadlineSoon,
+        CommandReply::TimedOut => SessionReply::TimedOut,
+        CommandReply::Deleted => SessionReply::Deleted,
+        CommandReply::Released => SessionReply::Released,
+        CommandReply::Buried => SessionReply::Buried,
+        CommandReply::Touched => SessionReply::Touched,
+        CommandReply::Kicked(count) | CommandReply::KickedChunk { count, .. } => {
+            SessionReply::Kicked(*count)
+        }
+        CommandReply::KickedJob => SessionReply::KickedJob,
+        CommandReply::Paused => SessionReply::Paused,
+        CommandReply::NotFound | CommandReply::ReservedBy(_) => SessionReply::NotFound,
+        CommandReply::OutOfMemory => SessionReply::OutOfMemory,
+        CommandReply::WrongGroup => SessionReply::WrongGroup,
+        CommandReply::Managed(managed) => match &**managed {
+            ManagedReply::Pulled(pulled) => SessionReply::Pulled(
+                pulled
+                    .iter()
+                    .filter_map(|pulled| {
+                        let message = Box::new(entry.machine.message(pulled.job)?);
+                        Some(DeliveredMessage {
+                            body: bodies
+                                .pin_body(pulled.job, pulled.body_bytes)
+                                .without_trailer(message.trailer_bytes),
+                            message,
+                            replayed: pulled.replayed,
+                        })
+                    })
+                    .collect(),
+            ),
+            other => SessionReply::Managed(Box::new(other.clone())),
+        },
+        // A reference is never a call's answer; an undecodable command did nothing.
+        CommandReply::TubeRefUpdated | CommandReply::Undecodable => SessionReply::InternalError,
+    }
+}

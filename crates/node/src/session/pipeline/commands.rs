@@ -1,0 +1,183 @@
+//! What there is to do for a call: as the session stands, and as it stood.
+
+use std::{borrow::Cow, time::Instant};
+
+use trellis_queue::Command;
+use trellis_types::{Seconds, TubeName};
+use trellis_wire::beanstalk::Request;
+
+use super::{RequestState, SessionState, Slot, Undo, undo::undo_swap_remove};
+use crate::{SessionReply, SessionRequest, TubeRefChange, session::ReadQuery};
+
+/// What there is to do for a call.
+pub(super) enum SlotAction {
+    /// Its answer is known.
+    Reply(SessionReply),
+    /// Make this tube the used one.
+    Use(TubeName),
+    /// Add this tube to the watch list.
+    Watch(TubeName),
+    /// Take this tube off the watch list.
+    Ignore(TubeName),
+    /// Note an interest in a tube.
+    TubeRef(TubeRefChange),
+    /// Read this when everything before it is answered.
+    Read(ReadQuery),
+    /// Send this through the log.
+    Submit(Command),
+    /// End the connection when everything before it is answered.
+    Quit,
+}
+
+impl SessionState {
+    /// What there is to do for the call at `place` as the session stands.
+    pub(super) fn action(&self, index: usize) -> SlotAction {
+        self.action_with_tubes(index, &self.used, &self.watched)
+    }
+
+    /// What there is to do for the call at `place` with these tubes used and watched.
+    fn action_with_tubes(&self, index: usize, used: &TubeName, watched: &[TubeName]) -> SlotAction {
+        let slot = &self.slots[index];
+        let request = match &slot.request {
+            SessionRequest::Beanstalk(request) => request,
+            SessionRequest::Invalid { error, .. } => {
+                return SlotAction::Reply(SessionReply::Invalid(*error));
+            }
+            SessionRequest::Command(command) => return SlotAction::Submit((**command).clone()),
+            SessionRequest::Routed(routed) => {
+                return self.beanstalk_action(slot, &routed.request, &routed.used, &routed.watched);
+            }
+            SessionRequest::TubeRef(change) => return SlotAction::TubeRef((**change).clone()),
+        };
+        self.beanstalk_action(slot, request, used, watched)
+    }
+
+    fn beanstalk_action(
+        &self,
+        slot: &Slot,
+        request: &Request,
+        used: &TubeName,
+        watched: &[TubeName],
+    ) -> SlotAction {
+        let reserve = |timeout| {
+            SlotAction::Submit(Command::Reserve {
+                tubes: watched.to_vec(),
+                timeout: if self.has_hung_up {
+                    Some(Seconds(0))
+                } else {
+                    timeout
+                },
+            })
+        };
+        // Without a wildcard: here the compiler asks what a new command does.
+        match request {
+            Request::Quit => SlotAction::Quit,
+            Request::Use(tube) => SlotAction::Use(tube.clone()),
+            Request::Watch(tube) => SlotAction::Watch(tube.clone()),
+            Request::Ignore(tube) => SlotAction::Ignore(tube.clone()),
+            Request::ListTubeUsed => SlotAction::Reply(SessionReply::Using(used.clone())),
+            Request::ListTubesWatched => SlotAction::Reply(SessionReply::Tubes(watched.to_vec())),
+
+            Request::Peek(job) => SlotAction::Read(ReadQuery::Peek(*job)),
+            Request::PeekReady => SlotAction::Read(ReadQuery::PeekReady(used.clone())),
+            Request::PeekDelayed => SlotAction::Read(ReadQuery::PeekDelayed(used.clone())),
+            Request::PeekBuried => SlotAction::Read(ReadQuery::PeekBuried(used.clone())),
+            Request::StatsJob(job) => SlotAction::Read(ReadQuery::StatsJob(*job)),
+            Request::StatsTube(tube) => SlotAction::Read(ReadQuery::StatsTube(tube.clone())),
+            Request::Stats => SlotAction::Read(ReadQuery::Stats),
+            Request::ListTubes => SlotAction::Read(ReadQuery::ListTubes),
+
+            Request::Put {
+                priority,
+                delay,
+                ttr,
+                body,
+            } => SlotAction::Submit(Command::Put {
+                tube: used.clone(),
+                priority: *priority,
+                delay: *delay,
+                ttr: *ttr,
+                body: body.clone(),
+            }),
+            Request::Reserve => reserve(None),
+            Request::ReserveWithTimeout(timeout) => reserve(Some(*timeout)),
+            Request::ReserveJob(job) => SlotAction::Submit(Command::ReserveJob { job: *job }),
+            Request::Delete(job) => SlotAction::Submit(Command::Delete { job: *job }),
+            Request::Release {
+                job,
+                priority,
+                delay,
+            } => SlotAction::Submit(Command::Release {
+                job: *job,
+                priority: *priority,
+                delay: *delay,
+            }),
+            Request::Bury { job, priority } => SlotAction::Submit(Command::Bury {
+                job: *job,
+                priority: *priority,
+            }),
+            Request::Touch(job) => SlotAction::Submit(Command::Touch { job: *job }),
+            Request::Kick { bound } => {
+                SlotAction::Submit(slot.kick_progress.command(used.clone(), *bound))
+            }
+            Request::KickJob(job) => SlotAction::Submit(Command::KickJob { job: *job }),
+            Request::PauseTube { tube, delay } => SlotAction::Submit(Command::PauseTube {
+                tube: tube.clone(),
+                delay: *delay,
+            }),
+        }
+    }
+
+    /// The command of a slot that waits in a batch, to be encoded once more.
+    pub(crate) fn unsent_command(
+        &self,
+        index: usize,
+        batch_id: u64,
+    ) -> Option<(Command, Option<Instant>, usize)> {
+        let slot = &self.slots[index];
+        match slot.state {
+            RequestState::Submitted {
+                batch: submitted_in,
+            } if submitted_in == batch_id => {}
+            _ => return None,
+        }
+        // Use and watch ride as the origin's own TubeRef, never as a call. What stands behind one
+        // in the connection is taken back with it, so `used` and `watched` are as they were.
+        let SlotAction::Submit(command) = self.action_at_submission(index) else {
+            return None;
+        };
+        let bytes = slot.request.memory_bytes() + self.tube_name_bytes(&slot.request);
+        let command = match slot.is_claim {
+            true => Command::Claim(Box::new(command)),
+            false => command,
+        };
+        Some((command, slot.waiting_since, bytes))
+    }
+
+    /// What there was to do for the call at `place` as the session stood when it was submitted:
+    /// later changes of the used tube and the watch list are undone in thought.
+    fn action_at_submission(&self, index: usize) -> SlotAction {
+        let mut used = &self.used;
+        let mut watched = Cow::Borrowed(&self.watched);
+        for later in self.slots.iter().skip(index + 1).rev() {
+            match (&later.undo, &later.request) {
+                (Some(Undo::Use { previous }), _) => used = previous,
+                (
+                    Some(Undo::Watch { added: true, .. }),
+                    SessionRequest::Beanstalk(Request::Watch(tube)),
+                ) => watched.to_mut().retain(|name| name != tube),
+                (
+                    Some(Undo::Ignore {
+                        index: position,
+                        tube,
+                    }),
+                    _,
+                ) => {
+                    undo_swap_remove(watched.to_mut(), *position, tube.clone());
+                }
+                _ => {}
+            }
+        }
+        self.action_with_tubes(index, used, &watched)
+    }
+}

@@ -1,0 +1,71 @@
+//! The reserves of a connection while its node drains.
+
+use std::time::Instant;
+
+use trellis_queue::Command;
+use trellis_wire::beanstalk::Request;
+
+use super::{RequestState, SessionState};
+use crate::{SessionReply, SessionRequest};
+
+/// Whether a command takes jobs for its session. A lease does not depend on the node that granted it.
+pub(super) fn takes_jobs(command: &Command) -> bool {
+    match command {
+        Command::Reserve { .. } => true,
+        Command::Pull(pull) => !pull.lease,
+        _ => false,
+    }
+}
+
+fn is_reserve(request: &SessionRequest) -> bool {
+    match request {
+        SessionRequest::Command(command) => takes_jobs(command),
+        _ => matches!(
+            request.as_beanstalk(),
+            Some(Request::Reserve | Request::ReserveWithTimeout(_))
+        ),
+    }
+}
+
+impl SessionState {
+    /// Whether any unanswered call takes jobs for the session.
+    pub(crate) fn is_reserving(&self) -> bool {
+        self.slots.iter().any(|slot| is_reserve(&slot.request))
+    }
+
+    /// Whether the session may have received a job since this time, or may still receive one.
+    pub(crate) fn may_get_a_job(&self, since: Instant) -> bool {
+        let may_reserve = |request: &SessionRequest| {
+            is_reserve(request)
+                || matches!(
+                    request.as_beanstalk(),
+                    Some(Request::ReserveJob(_) | Request::Touch(_))
+                )
+        };
+        let is_only_refused = self.slots.len() == 1 && self.refused_reserve().is_some();
+        self.quiet_since.is_some_and(|at| at >= since)
+            || (!is_only_refused && self.slots.iter().any(|slot| may_reserve(&slot.request)))
+    }
+
+    /// The first call, if it is a reserve that has no job because the node drains. Its reply is withheld.
+    pub(crate) fn refused_reserve(&self) -> Option<&SessionRequest> {
+        if self.quiet_since.is_none() || self.has_hung_up || self.closing {
+            return None;
+        }
+        let slot = self.slots.front()?;
+        let is_empty = match &slot.state {
+            RequestState::Done(SessionReply::TimedOut) => true,
+            RequestState::Done(SessionReply::Pulled(pulled)) => pulled.is_empty(),
+            _ => false,
+        };
+        Some(&slot.request).filter(|request| is_empty && is_reserve(request))
+    }
+
+    /// Sends the reply to [`Self::refused_reserve`].
+    pub(crate) fn reply_to_refused_reserve(&mut self, reply: SessionReply) {
+        if self.slots.pop_front().is_some() {
+            self.first_slot_number += 1;
+            self.ready_replies.push(reply);
+        }
+    }
+}

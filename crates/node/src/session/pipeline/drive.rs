@@ -1,0 +1,403 @@
+//! What a connection does with its calls when their turn comes.
+
+use std::time::Instant;
+
+use trellis_queue::{
+    BatchItem, Command, Protocol, WorkerInfo,
+    managed::{ManagedReply, PullCommand, QueueError},
+};
+use trellis_types::{
+    Seconds, TubeName, limits,
+    seeded::{Bug, planted},
+};
+use trellis_wire::beanstalk::Request;
+
+use super::{
+    DriveContext, DriveOutcome, RequestState, SessionKind, SessionState, Undo,
+    commands::SlotAction, drain::takes_jobs,
+};
+use crate::{
+    CloseReason, Counters, SessionReply, SessionRequest, TubeRefChange,
+    request::RequestStats,
+    session::{
+        Outbound, PendingRead, ReadQuery,
+        batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
+        tube_refs::TubeRefKind,
+    },
+};
+
+impl SessionState {
+    /// Submits what may be submitted, and answers what needs no leader.
+    pub(crate) fn drive(&mut self, context: &mut DriveContext<'_>) -> DriveOutcome {
+        self.collect_replies();
+        while self.queued > 0 && !self.is_reading() {
+            let index = self.slots.len() - self.queued;
+            if index == 0
+                && matches!(
+                    self.slots[0].request,
+                    SessionRequest::Beanstalk(Request::Quit)
+                )
+            {
+                return DriveOutcome::Close(CloseReason::Quit);
+            }
+            if !self.advance(index, context) {
+                break;
+            }
+            let slot = &mut self.slots[index];
+            slot.waiting_since.get_or_insert(context.now);
+            self.queued -= 1;
+            self.queued_bytes -= slot.request.memory_bytes();
+            if !slot.stats_recorded {
+                slot.stats_recorded = true;
+                let stats = self.slots[index].request.stats();
+                self.record_stats(stats, context.counters);
+            }
+            if index == 0 {
+                self.collect_replies();
+            }
+        }
+        if self.input_ended && self.slots.is_empty() {
+            return DriveOutcome::Close(CloseReason::HalfClosed);
+        }
+        DriveOutcome::Continue
+    }
+
+    /// The first held call gets a new state, or nothing happens because it has to wait.
+    fn advance(&mut self, index: usize, context: &mut DriveContext<'_>) -> bool {
+        let slot = &self.slots[index];
+        let timed_out = match (slot.waiting_since, context.timeout_cutoff) {
+            (Some(since), Some(cutoff)) => since <= cutoff,
+            _ => false,
+        };
+        let bytes = slot.request.memory_bytes() + self.tube_name_bytes(&slot.request);
+        // Behind a reserve that may be parked only its own batch is open.
+        if self.blocking_batch.is_some_and(|blocking_batch| {
+            blocking_batch != context.outbound.batches.next_batch_id(bytes)
+        }) {
+            return false;
+        }
+        // The kick itself is not under way while it is held for its next portion.
+        let kick_progress = self.slots[index].kick_progress;
+        if self.kick_inflight || (kick_progress.is_throttled(context.now) && !self.closing) {
+            return false;
+        }
+        let state = match self.action(index) {
+            SlotAction::Quit => return false,
+            SlotAction::Reply(reply) => RequestState::Done(reply),
+            SlotAction::Use(tube) => self.use_tube(index, tube, timed_out, context),
+            SlotAction::Watch(tube) => self.watch(index, tube, timed_out, context),
+            SlotAction::Ignore(tube) => self.ignore(index, tube, context),
+            SlotAction::TubeRef(change) => self.change_tube_ref(index, &change, timed_out, context),
+            SlotAction::Read(_) if index > 0 => return false,
+            SlotAction::Read(query) => self.start_read(query, context),
+            SlotAction::Submit(Command::Put { .. } | Command::Send(_))
+                if context.drain_mode && self.kind != SessionKind::Remote =>
+            {
+                RequestState::Done(SessionReply::Draining)
+            }
+            SlotAction::Submit(Command::Put { .. }) if context.puts_refused => {
+                RequestState::Done(SessionReply::OutOfMemory)
+            }
+            SlotAction::Submit(Command::Put { .. }) if timed_out => {
+                RequestState::Done(SessionReply::Draining)
+            }
+            // What it has done so far is done.
+            SlotAction::Submit(Command::KickChunk { .. })
+                if (timed_out || self.closing) && kick_progress.kicked > 0 =>
+            {
+                RequestState::Done(SessionReply::Kicked(kick_progress.kicked))
+            }
+            SlotAction::Submit(Command::Send(_)) if context.puts_refused => {
+                let refused = ManagedReply::Refused(QueueError::StorageLow);
+                RequestState::Done(SessionReply::Managed(Box::new(refused)))
+            }
+            SlotAction::Submit(_) if timed_out => RequestState::Done(SessionReply::InternalError),
+            SlotAction::Submit(command) if self.quiet_since.is_some() && takes_jobs(&command) => {
+                RequestState::Done(SessionReply::TimedOut)
+            }
+            SlotAction::Submit(command)
+                if let Some(holder) = self.slots[index].holder
+                    && let Some(job) = command.claimed_job() =>
+            {
+                if index > 0 {
+                    return false;
+                }
+                self.start_read(ReadQuery::Holder(job, holder), context)
+            }
+            SlotAction::Submit(Command::Pull(pull)) if index == 0 && is_poll(&pull) => {
+                self.start_read(ReadQuery::Poll(vec![pull.tube]), context)
+            }
+            SlotAction::Submit(Command::Reserve {
+                tubes,
+                timeout: Some(Seconds(0)),
+            }) if index == 0 => self.start_read(ReadQuery::Poll(tubes), context),
+            SlotAction::Submit(command) => {
+                let may_block_session = may_block(&command);
+                if may_block_session {
+                    if self.inflight_reserves >= self.reserve_chunk_size {
+                        return false;
+                    }
+                    self.inflight_reserves += 1;
+                    self.slots[index].may_block = true;
+                }
+                self.kick_inflight = matches!(command, Command::KickChunk { .. });
+                let is_claim = self.needs_claim(&command, context.outbound);
+                self.slots[index].is_claim = is_claim;
+                self.inflight_claims += usize::from(is_claim);
+                self.is_replicated |= match &command {
+                    Command::Reserve { .. } | Command::ReserveJob { .. } => true,
+                    Command::Touch { .. } => is_claim,
+                    Command::Pull(pull) => may_block_session || !pull.lease,
+                    _ => false,
+                };
+                let reply_early =
+                    planted(Bug::DeleteBeforeCommit) && matches!(command, Command::Delete { .. });
+                let batch_id = self.submit(index, command, bytes, context.now, context.outbound);
+                if may_block_session || is_claim {
+                    self.blocking_batch.get_or_insert(batch_id);
+                }
+                match reply_early {
+                    true => RequestState::Done(SessionReply::Deleted),
+                    false => RequestState::Submitted { batch: batch_id },
+                }
+            }
+        };
+        self.slots[index].state = state;
+        true
+    }
+
+    fn start_read(&self, query: ReadQuery, context: &mut DriveContext<'_>) -> RequestState {
+        context.reads.push(PendingRead {
+            connection: self.id,
+            slot: self.first_slot_number,
+            query,
+            waiting_since: self.slots[0].waiting_since.unwrap_or(context.now),
+        });
+        RequestState::Reading
+    }
+
+    fn submit(
+        &mut self,
+        index: usize,
+        command: Command,
+        bytes: usize,
+        now: Instant,
+        outbound: &mut Outbound,
+    ) -> u64 {
+        let is_claim = self.slots[index].is_claim;
+        match command {
+            Command::Reserve { .. } | Command::ReserveJob { .. } => self.identify(outbound),
+            Command::Touch { .. } if is_claim => self.identify(outbound),
+            _ => {}
+        }
+        let command = match is_claim {
+            true => Command::Claim(Box::new(command)),
+            false => command,
+        };
+        let waiting_since = *self.slots[index].waiting_since.get_or_insert(now);
+        let item = BatchItem {
+            connection: self.id,
+            command,
+        };
+        let pending = PendingItem::Request {
+            connection: self.id,
+            slot: self.first_slot_number + index as u64,
+        };
+        outbound.push(&item, pending, Some(waiting_since), bytes)
+    }
+
+    /// Names this worker before its first reserve.
+    fn identify(&mut self, outbound: &mut Outbound) {
+        // Behind a reserve that may park, another item could push the next one out of the guarded batch.
+        if self.identified || !outbound.supports_identify || self.blocking_batch.is_some() {
+            return;
+        }
+        self.identified = true;
+        let address = self
+            .reply_queue
+            .address()
+            .map(|address| address.to_string());
+        let worker = WorkerInfo::from_address(Protocol::Beanstalk, address.unwrap_or_default());
+        let pending = PendingItem::Identify(self.id, worker);
+        outbound.push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
+    }
+
+    /// The poll of a barrier goes through the log after all: something is ready.
+    pub(crate) fn submit_poll(&mut self, index: usize, now: Instant, outbound: &mut Outbound) {
+        let request = self.slots[index].request.clone();
+        let bytes = request.memory_bytes() + self.tube_name_bytes(&request);
+        let command = match &request {
+            SessionRequest::Command(command) => (**command).clone(),
+            request => Command::Reserve {
+                tubes: match request {
+                    SessionRequest::Routed(routed) => routed.watched.clone(),
+                    _ => self.watched.clone(),
+                },
+                timeout: Some(Seconds(0)),
+            },
+        };
+        self.is_replicated |= !matches!(&command, Command::Pull(pull) if pull.lease);
+        let batch = self.submit(index, command, bytes, now, outbound);
+        self.slots[index].state = RequestState::Submitted { batch };
+    }
+
+    fn use_tube(
+        &mut self,
+        index: usize,
+        tube: TubeName,
+        timed_out: bool,
+        context: &mut DriveContext<'_>,
+    ) -> RequestState {
+        if timed_out && !context.outbound.tubes.is_confirmed(&tube) {
+            return RequestState::Done(SessionReply::InternalError);
+        }
+        let previous = std::mem::replace(&mut self.used, tube.clone());
+        context.outbound.tubes.add(&tube, TubeRefKind::Use);
+        let state = self.ensure_tube_ref(index, &tube, SessionReply::Using(tube.clone()), context);
+        context
+            .outbound
+            .remove_tube_ref(&previous, TubeRefKind::Use);
+        self.slots[index].undo = Some(Undo::Use { previous });
+        state
+    }
+
+    fn watch(
+        &mut self,
+        index: usize,
+        tube: TubeName,
+        timed_out: bool,
+        context: &mut DriveContext<'_>,
+    ) -> RequestState {
+        if timed_out && !context.outbound.tubes.is_confirmed(&tube) {
+            return RequestState::Done(SessionReply::InternalError);
+        }
+        let added = !self.watched.contains(&tube);
+        if added && self.watched.len() >= limits::WATCH_NAMES_MAX_DEFAULT {
+            // Each reserve carries the whole list: what no reserve could use is refused here.
+            return RequestState::Done(SessionReply::OutOfMemory);
+        }
+        if added {
+            self.watched.push(tube.clone());
+            context.outbound.tubes.add(&tube, TubeRefKind::Watch);
+        }
+        let watch_count = self.watched.len();
+        let state =
+            self.ensure_tube_ref(index, &tube, SessionReply::Watching(watch_count), context);
+        self.slots[index].undo = Some(Undo::Watch { watch_count, added });
+        state
+    }
+
+    /// An interest of a client that keeps its tubes itself.
+    fn change_tube_ref(
+        &mut self,
+        index: usize,
+        change: &TubeRefChange,
+        timed_out: bool,
+        context: &mut DriveContext<'_>,
+    ) -> RequestState {
+        let (tube, kind) = (&change.tube, TubeRefKind::from_change(change));
+        let reply = SessionReply::Using(tube.clone());
+        if !change.is_add {
+            if self.remove_tube_ref(tube, kind, context.outbound) {
+                self.slots[index].undo = Some(Undo::TubeRef);
+            }
+            return RequestState::Done(reply);
+        }
+        if timed_out && !context.outbound.tubes.is_confirmed(tube) {
+            return RequestState::Done(SessionReply::InternalError);
+        }
+        self.routed_tube_refs.push((tube.clone(), kind));
+        context.outbound.tubes.add(tube, kind);
+        let state = self.ensure_tube_ref(index, tube, reply, context);
+        self.slots[index].undo = Some(Undo::TubeRef);
+        state
+    }
+
+    /// Answered at once if the machine has the reference for sure; else it is set (again).
+    fn ensure_tube_ref(
+        &mut self,
+        index: usize,
+        tube: &TubeName,
+        reply: SessionReply,
+        context: &mut DriveContext<'_>,
+    ) -> RequestState {
+        if context.outbound.tubes.is_confirmed(tube) {
+            return RequestState::Done(reply);
+        }
+        let waiting_since = *self.slots[index].waiting_since.get_or_insert(context.now);
+        let waiter = (self.id, self.first_slot_number + index as u64);
+        let batch_id =
+            context
+                .outbound
+                .submit_tube_ref(tube.clone(), true, Some(waiter), Some(waiting_since));
+        RequestState::Submitted { batch: batch_id }
+    }
+
+    fn ignore(
+        &mut self,
+        index: usize,
+        tube: TubeName,
+        context: &mut DriveContext<'_>,
+    ) -> RequestState {
+        if self.watched.len() == 1 && self.watched[0] == tube {
+            return RequestState::Done(SessionReply::NotIgnored);
+        }
+        if let Some(position) = self.watched.iter().position(|name| *name == tube) {
+            self.watched.swap_remove(position);
+            context.outbound.remove_tube_ref(&tube, TubeRefKind::Watch);
+            self.slots[index].undo = Some(Undo::Ignore {
+                index: position,
+                tube,
+            });
+        }
+        RequestState::Done(SessionReply::Watching(self.watched.len()))
+    }
+
+    /// Counts what a call whose turn has come counts for.
+    pub(crate) fn record_stats(&mut self, stats: RequestStats, counters: &mut Counters) {
+        if let Some(counter) = stats.counter {
+            counters.count(counter);
+        }
+        if stats.marks_producer && !std::mem::replace(&mut self.is_producer, true) {
+            counters.producers += 1;
+        }
+        if stats.marks_worker {
+            self.mark_worker(counters);
+        }
+    }
+
+    /// Bytes of the names that a call's command carries, roughly.
+    pub(super) fn tube_name_bytes(&self, request: &SessionRequest) -> usize {
+        let beanstalk = match request {
+            SessionRequest::Beanstalk(beanstalk) => beanstalk,
+            SessionRequest::Routed(routed) => {
+                let names = routed.watched.iter().chain([&routed.used]);
+                return names.map(|name| name.as_str().len() + 2).sum();
+            }
+            _ => return 0,
+        };
+        match beanstalk {
+            Request::Reserve | Request::ReserveWithTimeout(_) => self
+                .watched
+                .iter()
+                .map(|name| name.as_str().len() + 2)
+                .sum(),
+            Request::Put { .. } | Request::Kick { .. } => self.used.as_str().len(),
+            Request::PauseTube { tube, .. } => tube.as_str().len(),
+            _ => 0,
+        }
+    }
+}
+
+fn may_block(command: &Command) -> bool {
+    match command {
+        Command::Reserve { timeout, .. } => *timeout != Some(Seconds(0)),
+        Command::Pull(pull) => pull.wait != Some(Seconds(0)),
+        _ => false,
+    }
+}
+
+/// Whether a pull has nothing to remember if it finds nothing: then it needs no entry.
+fn is_poll(pull: &PullCommand) -> bool {
+    pull.wait == Some(Seconds(0)) && pull.idempotency_key.is_none()
+}

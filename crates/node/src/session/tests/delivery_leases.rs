@@ -1,0 +1,297 @@
+//! Who is told of a job, and when a departure is known.
+
+use bytes::Bytes;
+use trellis_queue::{
+    Command, FEATURE_LEVEL, LeaderCommand, Setting,
+    managed::{Policy, PullCommand, SetQueue},
+};
+use trellis_types::{JobId, Seconds, Timestamp, TubeName};
+use trellis_wire::beanstalk::Request;
+
+use super::{COMMIT_TIMEOUT, Client, POLL, RESERVE, SessionFixture, put};
+use crate::{SessionRequest, session::DeliveryLease};
+
+impl SessionFixture {
+    /// At the newest level. Nobody has said yet that it hears this node.
+    fn with_delivery_leases() -> Self {
+        let mut fixture = Self::new();
+        fixture.apply_leader_command(LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL)));
+        fixture
+    }
+
+    /// The leader hears this node now, and goes on doing so for a while.
+    fn renew_lease(&mut self) {
+        let lease = DeliveryLease {
+            term: 1,
+            expiry: Timestamp(self.cluster_time_ms + 750),
+        };
+        self.table
+            .extend_delivery_lease(Self::incarnation(1), lease, self.now);
+        self.run_effects();
+    }
+
+    /// The leader suspends this node and takes back what it was given so long ago or less.
+    fn suspend_and_revoke(&mut self, ms: u64) {
+        let incarnation = Self::incarnation(1);
+        let after = Timestamp(self.cluster_time_ms - ms);
+        self.apply_leader_command(LeaderCommand::SuspendIncarnation(incarnation));
+        self.apply_leader_command(LeaderCommand::RevokeReservations { incarnation, after });
+    }
+
+    fn reserve_count(&self, job: u64) -> u32 {
+        let view = self
+            .machine
+            .job(JobId(job), Timestamp(self.cluster_time_ms));
+        view.expect("the job exists").reserves
+    }
+}
+
+#[test]
+fn a_reservation_is_withheld_until_the_delivery_lease_covers_it() {
+    let mut fixture = SessionFixture::with_delivery_leases();
+    let (ann, bob) = (fixture.connect(), fixture.connect());
+    fixture.renew_lease();
+    fixture.send(&ann, [RESERVE]);
+    fixture.send(&bob, [put("x"), put("y")]);
+    fixture.commit_all();
+    assert_eq!(ann.take_replies(), ["reserved 1"]);
+
+    fixture.advance(1_000);
+    fixture.send(&ann, [RESERVE]);
+    fixture.commit_all();
+    assert_eq!(
+        ann.take_replies(),
+        [""; 0],
+        "the reservation is after the lease and could be revoked"
+    );
+    fixture.renew_lease();
+    assert_eq!(ann.take_replies(), ["reserved 2"]);
+    assert_eq!(bob.take_replies(), ["inserted 1", "inserted 2"]);
+}
+
+#[test]
+fn a_revoked_reserve_is_resubmitted_with_its_remaining_timeout() {
+    let mut fixture = SessionFixture::with_delivery_leases();
+    let (ann, bob) = (fixture.connect(), fixture.connect());
+    let reserve_with_timeout = |seconds| Request::ReserveWithTimeout(Seconds(seconds));
+    fixture.renew_lease();
+    fixture.send(&ann, [reserve_with_timeout(5)]);
+    fixture.commit_all();
+    fixture.advance(2_000);
+    fixture.send(&bob, [put("x")]);
+    fixture.commit_all();
+    fixture.suspend_and_revoke(1_000);
+    assert_eq!((ann.take_replies().len(), fixture.reserve_count(1)), (0, 0));
+    // Passed over: somebody else may have the job now.
+    fixture.commit_all();
+    fixture.advance(2_900);
+    fixture.tick();
+    assert_eq!(ann.take_replies(), [""; 0]);
+    fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(
+        SessionFixture::incarnation(1),
+    ));
+    fixture.renew_lease();
+    assert_eq!(
+        (ann.take_replies(), fixture.reserve_count(1)),
+        (vec!["reserved 1".into()], 1)
+    );
+}
+
+/// What stands behind the reserve may have been carried out: it can't be asked again in its place.
+#[test]
+fn revoking_a_pipelined_reserve_closes_the_session() {
+    let mut fixture = SessionFixture::with_delivery_leases();
+    let ann = fixture.connect();
+    fixture.send(&ann, [put("x"), POLL, put("y")]);
+    fixture.commit_all();
+    assert_eq!(ann.take_replies(), ["inserted 1"]);
+    fixture.suspend_and_revoke(1_000);
+    assert_eq!(ann.take_replies(), ["closed: Fenced"]);
+    fixture.commit_all();
+    assert_eq!(
+        (fixture.machine.server().ready, fixture.reserve_count(1)),
+        (2, 0)
+    );
+}
+
+#[test]
+fn a_job_assigned_to_a_disconnected_worker_uses_no_attempt() {
+    let mut fixture = SessionFixture::with_delivery_leases();
+    fixture.renew_lease();
+    let endings: [fn(&mut SessionFixture, &Client); 2] =
+        [SessionFixture::disconnect, SessionFixture::half_close];
+    for (job, end_connection) in (1..).zip(endings) {
+        let (ann, bob) = (fixture.connect(), fixture.connect());
+        fixture.send(&ann, [RESERVE]);
+        fixture.commit_all();
+        // The put is on its way already.
+        fixture.send(&bob, [put("x")]);
+        fixture.send_batches();
+        end_connection(&mut fixture, &ann);
+        fixture.commit();
+        fixture.commit_all();
+        assert!(!ann.take_replies().contains(&format!("reserved {job}")));
+        assert_eq!(
+            (fixture.machine.server().ready, fixture.reserve_count(job)),
+            (job, 0)
+        );
+    }
+}
+
+/// Whoever polls after somebody has left must find what that one held, through whatever node.
+#[test]
+fn quit_closes_the_connection_after_its_jobs_are_released() {
+    let mut fixture = SessionFixture::with_delivery_leases();
+    fixture.renew_lease();
+    let (ann, bob) = (fixture.connect(), fixture.connect());
+    fixture.send(&ann, [put("x"), POLL]);
+    fixture.commit_all();
+    ann.take_replies();
+    fixture.send(&ann, [Request::Quit]);
+    assert_eq!(ann.take_replies(), [""; 0]);
+    fixture.commit_all();
+    assert_eq!(
+        (ann.take_replies(), fixture.machine.server().ready),
+        (vec!["closed: Quit".into()], 1)
+    );
+    fixture.send(&bob, [Request::Quit]);
+    assert_eq!(
+        bob.take_replies(),
+        ["closed: Quit"],
+        "a session that never reserved closes at once"
+    );
+}
+
+#[test]
+fn quit_waits_no_longer_than_the_commit_timeout() {
+    let mut fixture = SessionFixture::with_delivery_leases();
+    fixture.renew_lease();
+    let ann = fixture.connect();
+    fixture.send(&ann, [put("x"), POLL]);
+    fixture.commit_all();
+    ann.take_replies();
+    fixture.send(&ann, [Request::Quit]);
+    fixture.advance(COMMIT_TIMEOUT.as_millis() as u64);
+    assert_eq!(ann.take_replies(), ["closed: Quit"]);
+}
+
+/// Webhooks, and workers on WebSockets.
+#[test]
+fn pulled_messages_are_withheld_and_revoked_like_jobs() {
+    let mut fixture = SessionFixture::with_delivery_leases();
+    let (ann, bob) = (fixture.connect(), fixture.connect());
+    let set = SetQueue {
+        tube: TubeName::default_tube(),
+        version: None,
+        policy: Policy::default(),
+        salt: 0,
+        annotations: Bytes::new(),
+    };
+    let pull = PullCommand {
+        tube: TubeName::default_tube(),
+        messages_max: 10,
+        bytes_max: 1_000,
+        timeout: None,
+        wait: None,
+        lease: false,
+        idempotency_key: None,
+        only_message: None,
+        consecutive: false,
+        worker: None,
+    };
+    fixture.send(
+        &bob,
+        [SessionRequest::Command(Box::new(Command::SetQueue(
+            Box::new(set),
+        )))],
+    );
+    fixture.commit_all();
+    bob.take_replies();
+    fixture.send(
+        &ann,
+        [SessionRequest::Command(Box::new(Command::Pull(Box::new(
+            pull,
+        ))))],
+    );
+    fixture.commit_all();
+    fixture.send(&bob, [put("x")]);
+    fixture.commit_all();
+    assert_eq!(
+        ann.take_replies(),
+        [""; 0],
+        "the reservation is after the lease and could be revoked"
+    );
+    fixture.suspend_and_revoke(1_000);
+    assert_eq!((ann.take_replies().len(), fixture.reserve_count(1)), (0, 0));
+    fixture.apply_leader_command(LeaderCommand::ResumeIncarnation(
+        SessionFixture::incarnation(1),
+    ));
+    fixture.renew_lease();
+    fixture.commit_all();
+    let replies = ann.take_replies();
+    assert!(
+        replies.len() == 1 && replies[0].starts_with("Pulled"),
+        "{replies:?}"
+    );
+    assert_eq!(fixture.reserve_count(1), 1);
+}
+
+/// A queue with one message, and a pull that the leader has received but not committed.
+fn pull_in_flight(lease: bool) -> (SessionFixture, Client) {
+    let mut fixture = SessionFixture::with_delivery_leases();
+    let client = fixture.connect();
+    let queue = Command::SetQueue(Box::new(SetQueue {
+        tube: TubeName::default_tube(),
+        version: None,
+        policy: Policy::default(),
+        salt: 1,
+        annotations: Bytes::new(),
+    }));
+    fixture.send(
+        &client,
+        [SessionRequest::Command(Box::new(queue)), put("x").into()],
+    );
+    fixture.commit_all();
+    let pull = Command::Pull(Box::new(PullCommand {
+        tube: TubeName::default_tube(),
+        messages_max: 1,
+        bytes_max: 100,
+        timeout: None,
+        wait: Some(Seconds(10)),
+        lease,
+        idempotency_key: None,
+        only_message: None,
+        consecutive: false,
+        worker: None,
+    }));
+    fixture.send(&client, [SessionRequest::Command(Box::new(pull))]);
+    fixture.send_batches();
+    (fixture, client)
+}
+
+#[test]
+fn a_lease_that_commits_after_its_request_timed_out_is_an_incident() {
+    // Without a lease, closing the session returns the message.
+    for lease in [true, false] {
+        let (mut fixture, _) = pull_in_flight(lease);
+        fixture.advance(COMMIT_TIMEOUT.as_millis() as u64);
+        fixture.commit_all();
+        assert_eq!(fixture.table.undelivered_leases.len(), usize::from(lease));
+    }
+}
+
+#[test]
+fn a_lease_that_is_still_withheld_when_its_request_ends_is_an_incident() {
+    for withheld in [true, false] {
+        let (mut fixture, client) = pull_in_flight(true);
+        fixture.commit_all();
+        if !withheld {
+            fixture.renew_lease();
+        }
+        fixture.disconnect(&client);
+        assert_eq!(
+            fixture.table.undelivered_leases.len(),
+            usize::from(withheld)
+        );
+    }
+}

@@ -1,0 +1,62 @@
+//! A draining node lets its clients finish.
+
+use trellis_types::{JobId, SessionId};
+use trellis_wire::beanstalk::Request;
+
+use super::{POLL, RESERVE, SessionFixture, put};
+
+impl SessionFixture {
+    /// Lets time pass in a drain. Returns whether the drain has to wait for a session.
+    fn drain_for(&mut self, ms: u64) -> bool {
+        self.table.begin_drain(self.now);
+        let mut must_wait = false;
+        for step in 0..=ms / 100 {
+            self.advance(if step == 0 { 0 } else { 100 });
+            self.commit_all();
+            must_wait = false;
+            for connection in self.table.session_ids() {
+                let has_jobs = self.machine.has_reservations(SessionId {
+                    incarnation: Self::incarnation(1),
+                    connection,
+                });
+                must_wait |= self.table.advance_drain(connection, has_jobs, self.now);
+            }
+            self.run_effects();
+        }
+        must_wait
+    }
+}
+
+#[test]
+fn a_waiting_worker_gets_no_job_and_is_closed_after_two_seconds() {
+    let mut fixture = SessionFixture::new();
+    let (worker, producer) = (fixture.connect(), fixture.connect());
+    fixture.send(&worker, [RESERVE]);
+    fixture.drain_for(1_500);
+    fixture.send(&producer, [put("x")]);
+    assert!(fixture.drain_for(400));
+    assert_eq!(worker.take_replies(), [""; 0]);
+    assert!(fixture.drain_for(200));
+    assert_eq!(worker.take_replies(), ["closed: Drained"]);
+    assert_eq!(producer.take_replies(), ["inserted 1"]);
+    assert!(!fixture.drain_for(2_000));
+    assert_eq!(producer.take_replies(), ["closed: Drained"]);
+}
+
+#[test]
+fn a_busy_worker_finishes_its_job_and_gets_no_other() {
+    let mut fixture = SessionFixture::new();
+    let worker = fixture.connect();
+    fixture.send(&worker, [put("a"), put("b"), RESERVE]);
+    fixture.commit_all();
+    worker.take_replies();
+    assert!(fixture.drain_for(20_000));
+    fixture.send(&worker, [POLL, RESERVE, Request::Delete(JobId(1))]);
+    assert!(fixture.drain_for(2_500));
+    assert_eq!(
+        worker.take_replies(),
+        ["TimedOut", "DeadlineSoon", "Deleted"]
+    );
+    assert!(!fixture.drain_for(2_000));
+    assert_eq!(worker.take_replies(), ["closed: Drained"]);
+}

@@ -1,0 +1,174 @@
+use std::time::Instant;
+
+use trellis_types::ConnectionId;
+
+use super::{
+    SessionTable,
+    batches::PendingItem,
+    pipeline::{RequestState, SessionKind, SessionState},
+};
+use crate::{CloseReason, SessionReply};
+
+impl SessionTable {
+    /// Tells clients whose commands have waited too long (design 9): what no leader has is taken
+    /// back, of what a leader may have the outcome is unknown, what is parked stays.
+    pub(crate) fn check_timeouts(&mut self, now: Instant) {
+        let Some(cutoff) = now.checked_sub(self.commit_timeout) else {
+            return;
+        };
+        self.expire_pending_quits(cutoff);
+        let is_expired = |oldest: Option<Instant>| oldest.is_some_and(|oldest| oldest <= cutoff);
+        let batches = &self.outbound.batches;
+        let mut ids: Vec<ConnectionId> = batches
+            .inflight
+            .iter()
+            .map(|batch| (batch.oldest_waiting_since, &batch.items))
+            .chain(
+                batches
+                    .unsent
+                    .iter()
+                    .map(|batch| (batch.oldest_waiting_since, &batch.items)),
+            )
+            .filter(|(oldest, _)| is_expired(*oldest))
+            .flat_map(|(_, items)| items.iter().filter_map(waiting_session))
+            .collect();
+        while let Some((waiting_since, session, _)) = self.active_reads.front()
+            && *waiting_since <= cutoff
+        {
+            ids.push(*session);
+            self.active_reads.pop_front();
+        }
+        if ids.is_empty() {
+            return;
+        }
+        ids.sort_unstable();
+        ids.dedup();
+
+        let mut needs_rebuild = false;
+        let mut to_drive = Vec::new();
+        for id in ids {
+            let Some(session) = self.sessions.get_mut(&id) else {
+                continue;
+            };
+            match session.first_timed_out(cutoff, &self.outbound.batches) {
+                TimedOutRequest::None => {}
+                TimedOutRequest::Sent(index) => {
+                    // A guest is told by the end alone: to him an error means that nothing was done.
+                    if session.kind != SessionKind::Api {
+                        session.slots[index].state =
+                            RequestState::Done(SessionReply::InternalError);
+                        session.collect_replies();
+                    }
+                    self.close(id, Some(CloseReason::OutcomeUnknown));
+                }
+                TimedOutRequest::Read => {
+                    // The log has already shown that another session had the job.
+                    let reply = match session.slots[0].holder {
+                        Some(_) => SessionReply::NotFound,
+                        None => SessionReply::InternalError,
+                    };
+                    session.slots[0].state = RequestState::Done(reply);
+                    to_drive.push(id);
+                }
+                TimedOutRequest::Unsent(index) => {
+                    session.requeue_from(index, &mut self.outbound);
+                    needs_rebuild = true;
+                    to_drive.push(id);
+                }
+            }
+        }
+        for batch in &mut self.outbound.batches.inflight {
+            // Whoever waited for it has been told.
+            if is_expired(batch.oldest_waiting_since) {
+                batch.oldest_waiting_since = None;
+                batch.oldest_waiting_since = oldest_waiting_since(&batch.items, &self.sessions);
+            }
+        }
+        if needs_rebuild {
+            let sessions = &self.sessions;
+            let freed_bytes = self.outbound.batches.rebuild_unsent(|batch, id, slot| {
+                let Some(session) = sessions.get(&id) else {
+                    // Its client is gone; what it had submitted is still carried out. It cannot
+                    // be encoded again, though: nobody remembers it.
+                    return None;
+                };
+                session.unsent_command(session.slot_index(slot)?, batch)
+            });
+            self.outbound.budget.release(freed_bytes);
+        }
+        for id in to_drive {
+            self.drive(id, now, Some(cutoff));
+        }
+    }
+}
+
+/// What has waited too long in one connection.
+enum TimedOutRequest {
+    None,
+    /// A leader may have it.
+    Sent(usize),
+    /// No leader has it, nor anything behind it.
+    Unsent(usize),
+    Read,
+}
+
+impl SessionState {
+    fn first_timed_out(
+        &self,
+        cutoff: Instant,
+        batches: &super::batches::BatchQueue,
+    ) -> TimedOutRequest {
+        for (index, slot) in self.slots.iter().enumerate() {
+            if slot
+                .waiting_since
+                .is_none_or(|waiting_since| waiting_since > cutoff)
+            {
+                continue;
+            }
+            match slot.state {
+                RequestState::Reading => return TimedOutRequest::Read,
+                RequestState::Submitted { batch } if batches.is_sent(batch) => {
+                    return TimedOutRequest::Sent(index);
+                }
+                RequestState::Submitted { .. } => return TimedOutRequest::Unsent(index),
+                RequestState::Queued
+                | RequestState::Blocked
+                | RequestState::AwaitingLease(..)
+                | RequestState::Done(_) => {}
+            }
+        }
+        TimedOutRequest::None
+    }
+}
+
+fn waiting_session(pending: &PendingItem) -> Option<ConnectionId> {
+    match pending {
+        PendingItem::Request { connection, .. } => Some(*connection),
+        PendingItem::TubeRef {
+            waiter: Some((connection, _)),
+            ..
+        } => Some(*connection),
+        _ => None,
+    }
+}
+
+fn oldest_waiting_since(
+    items: &[PendingItem],
+    sessions: &rustc_hash::FxHashMap<ConnectionId, SessionState>,
+) -> Option<Instant> {
+    items
+        .iter()
+        .filter_map(|pending| {
+            let (id, slot) = match pending {
+                PendingItem::Request { connection, slot } => (connection, *slot),
+                PendingItem::TubeRef {
+                    waiter: Some((connection, slot)),
+                    ..
+                } => (connection, *slot),
+                _ => return None,
+            };
+            let connection = sessions.get(id)?;
+            connection.slots[connection.slot_index(slot)?].waiting_since
+        })
+        .min()
+}

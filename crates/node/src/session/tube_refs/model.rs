@@ -1,0 +1,22 @@
+use std::hash::{Hash, Hasher};
+
+use super::TubeRefs;
+
+impl TubeRefs {
+    pub(crate) fn fingerprint(&self, hash: &mut impl Hasher) {
+        let mut tubes: Vec<_> = self.0.iter().collect();
+        tubes.sort_unstable_by_key(|(tube, _)| *tube);
+        for (tube, refs) in tubes {
+            tube.hash(hash);
+            refs.hash(hash);
+        }
+    }
+
+    /// Breaks a rule: every reference is believed to be set, whatever is under way.
+    pub(crate) fn assume_applied(&mut self) {
+        for refs in self.0.values_mut() {
+            refs.referenced = true;
+            refs.unapplied = 0;
+        }
+    }
+}

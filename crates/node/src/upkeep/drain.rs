@@ -1,0 +1,252 @@
+//! A drain that has time: it waits until the others can do without this node, and until clients have done their jobs.
+
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+use trellis_consensus::Member;
+use trellis_rpc::{ChannelKind, pb};
+use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
+
+use super::{Status, checks};
+use crate::{ClusterHandle, data_plane::LOAD_BALANCER_DELAY, membership::Stage};
+
+/// Between two looks at the others.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long another voter may take to report its state.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl ClusterHandle {
+    /// As [`Self::drain`], after a wait of up to `limit` in all. Once is enough: a second call returns at once.
+    ///
+    /// First this node is not ready any more; then it waits for as long as the others would be no majority without it; then
+    /// it hands leadership over, and lets its clients go one after the other, those who hold jobs when they have done them.
+    pub async fn drain_gracefully(&self, limit: Duration) {
+        let context = &self.0;
+        if !context.drain_progress.lock().try_start() {
+            return;
+        }
+        let start = crate::now();
+        let time_left = || limit.saturating_sub(crate::since(start));
+        context.draining.send_replace(true);
+        self.wait_while_needed(time_left).await;
+        let hand_off = async {
+            loop {
+                self.give_up_leadership().await;
+                self.set_drain_step(
+                    "disconnecting clients as they finish their reserved jobs".to_owned(),
+                );
+                if self.stays_unneeded(time_left).await {
+                    break;
+                }
+                self.wait_while_needed(time_left).await;
+            }
+        };
+        join(hand_off, self.shed_clients(time_left())).await;
+        // That may have taken minutes, and another one may have died.
+        self.wait_while_needed(time_left).await;
+        self.drain().await;
+        context.drain_progress.lock().step = Some(DRAINED.to_owned());
+    }
+
+    /// Lets clients finish their requests and jobs for up to `limit`, before a [`Self::drain`]. Unlike
+    /// [`Self::drain_waiting`], it does not wait for absent nodes.
+    pub async fn finish_work(&self, limit: Duration) {
+        self.0.draining.send_replace(true);
+        let while_useful = async {
+            // One probe can fail without a reason.
+            while self.cluster_continues().await || self.cluster_continues().await {
+                sleep(POLL_INTERVAL).await;
+            }
+            info!("not waiting for clients, because the cluster is stopping or has no majority");
+        };
+        tokio::select! {
+            _ = join(self.give_up_leadership(), self.shed_clients(limit)) => {}
+            () = while_useful => {}
+        }
+    }
+
+    async fn give_up_leadership(&self) {
+        if let Some(consensus) = self.0.consensus.get() {
+            consensus.allow_campaign(false);
+            self.step_down().await;
+        }
+    }
+
+    async fn shed_clients(&self, limit: Duration) {
+        if let Some(data_plane) = self.0.data_plane.get() {
+            data_plane.shed_clients(limit).await;
+        }
+    }
+
+    /// Whether commands can be committed, and the other voters are not all stopping as well.
+    async fn cluster_continues(&self) -> bool {
+        let peers = self.probe_voters().await;
+        let membership = self.0.membership();
+        let reachable = peers.len() + usize::from(membership.is_voter(self.0.id()));
+        reachable * 2 > membership.all_voters().len()
+            && !all_draining(&peers)
+            && checks::leader_check(&self.0).ok
+    }
+
+    /// Returns when the others can do without this node, or when no time is left.
+    async fn wait_while_needed(&self, time_left: impl Fn() -> Duration) {
+        while let Some(reason) = self.needed_reason().await {
+            if time_left().is_zero() {
+                warn!(why = reason, "the drain timed out; stopping anyway");
+                break;
+            }
+            self.0.drain_progress.lock().is_needed = true;
+            self.set_drain_step(reason);
+            sleep(POLL_INTERVAL).await;
+        }
+        self.0.drain_progress.lock().is_needed = false;
+    }
+
+    /// Whether the others can do without this node for as long as balancers need. One that has just died
+    /// counts as present for a moment, so a single look would not tell.
+    async fn stays_unneeded(&self, time_left: impl Fn() -> Duration) -> bool {
+        let start = crate::now();
+        while crate::since(start) < LOAD_BALANCER_DELAY && !time_left().is_zero() {
+            if self.needed_reason().await.is_some() {
+                return false;
+            }
+            sleep(POLL_INTERVAL.min(time_left())).await;
+        }
+        true
+    }
+
+    /// Why the cluster can't do without this node now.
+    async fn needed_reason(&self) -> Option<String> {
+        // A node that was removed, or has not been admitted yet, does not vote.
+        if *self.0.stage.borrow() != Stage::Running {
+            return None;
+        }
+        let reason = majority_at_risk(&self.status())?;
+        let peers = self.probe_voters().await;
+        let voters = self.0.membership().all_voters().len();
+        waiting_helps(checks::leader_check(&self.0).ok, voters, &peers).then_some(reason)
+    }
+
+    /// Asks the other voters directly, because the leader's table is stale when there is no leader. Returns the replies.
+    async fn probe_voters(&self) -> Vec<pb::HelloReply> {
+        let (context, membership) = (&self.0, self.0.membership());
+        let mut voters = membership.all_voters();
+        voters.remove(&context.id());
+        let members = membership.members.into_values();
+        let voters: Vec<Member> = members.filter(|voter| voters.contains(&voter.id)).collect();
+        let probes = voters.into_iter().map(async |member| {
+            let peer = context
+                .peers
+                .peer_client(member.id, &member.address, ChannelKind::Control);
+            let reply = timeout(PROBE_TIMEOUT, peer.ok()?.hello(pb::HelloRequest::default())).await;
+            // A node that has lost its data answers at the same address with a new ID.
+            Some(reply.ok()?.ok()?.into_inner()).filter(|reply| reply.from == member.id.0)
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    fn set_drain_step(&self, step: String) {
+        let mut progress = self.0.drain_progress.lock();
+        if progress.step.as_ref() != Some(&step) {
+            info!(step, "draining");
+            progress.step = Some(step);
+        }
+    }
+}
+
+/// What a drain says at its end.
+pub const DRAINED: &str = "drained";
+
+/// How far a drain is that waits.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DrainProgress {
+    /// In words; `None` if there is none.
+    pub(crate) step: Option<String>,
+    /// The others would be no majority without this node: it goes on voting, and leads if it must.
+    pub(crate) is_needed: bool,
+}
+
+impl DrainProgress {
+    /// Whether this is the first to begin.
+    fn try_start(&mut self) -> bool {
+        let first = self.step.is_none();
+        if first {
+            self.step = Some("begins".to_owned());
+            self.is_needed = true;
+        }
+        first
+    }
+}
+
+/// Why the cluster can't do without this node now. One that never could, as one of two voters, is not waited for.
+fn majority_at_risk(status: &Status) -> Option<String> {
+    let own = status
+        .members
+        .iter()
+        .find(|member| member.node == status.node)?;
+    let voters = status.members.iter().filter(|member| member.voter);
+    let (caught_up, behind): (Vec<_>, Vec<_>) = voters
+        .filter(|member| member.node != own.node)
+        .partition(|member| {
+            let applied = member.applied.unwrap_or_default();
+            member.present && applied + CAUGHT_UP_ENTRIES_MAX >= status.committed
+        });
+    let others = caught_up.len() + behind.len();
+    let majority = others.div_ceil(2) + 1;
+    if !own.voter || caught_up.len() >= majority || others < majority {
+        return None;
+    }
+    let names: Vec<&str> = behind.iter().map(|member| member.name.as_str()).collect();
+    Some(format!(
+        "stopping this node would leave no majority: waiting for {}",
+        names.join(", ")
+    ))
+}
+
+/// Whether this node belongs to a majority that will go on serving clients. `peers` are the other voters that respond.
+fn waiting_helps(has_leader: bool, voters: usize, peers: &[pb::HelloReply]) -> bool {
+    if all_draining(peers) {
+        return false;
+    }
+    // If a peer leads and this node does not hear it, the peer has a majority without this node.
+    let can_elect = (peers.len() + 1) * 2 > voters && !peers.iter().any(|peer| peer.is_leader);
+    has_leader || can_elect
+}
+
+fn all_draining(peers: &[pb::HelloReply]) -> bool {
+    !peers.is_empty() && peers.iter().all(|peer| peer.draining)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_waits_only_in_a_majority_that_keeps_running() {
+        let peer = |role: &str| pb::HelloReply {
+            draining: role == "draining",
+            is_leader: role == "leading",
+            ..pb::HelloReply::default()
+        };
+        for (case, has_leader, voters, peers, expected) in [
+            ("the other node stays", true, 3, &["leading"][..], true),
+            ("an election is under way", false, 3, &["following"], true),
+            ("a probe was lost", true, 3, &[], true),
+            ("one of two stays", true, 5, &["draining", "leading"], true),
+            ("all are leaving", true, 3, &["draining"], false),
+            ("alone", false, 3, &[], false),
+            ("in a minority", false, 5, &["following"], false),
+            ("cut off one way", false, 3, &["leading"], false),
+        ] {
+            let peers: Vec<_> = peers.iter().copied().map(peer).collect();
+            assert_eq!(
+                waiting_helps(has_leader, voters, &peers),
+                expected,
+                "{case}"
+            );
+        }
+    }
+}

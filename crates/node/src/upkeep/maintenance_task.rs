@@ -1,0 +1,505 @@
+//! What keeps a member in shape: snapshots, purging, room on disk, and handing over when its
+//! disk or its apply stands still.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use futures::{
+    FutureExt,
+    future::{Fuse, FusedFuture},
+};
+use tokio::{
+    task::JoinHandle,
+    time::{MissedTickBehavior, interval},
+};
+use tracing::{error, info, warn};
+use trellis_consensus::{Consensus, Position, blocking, fail_stop};
+use trellis_queue::{LeaderCommand, Setting};
+use trellis_types::NodeId;
+
+use super::{
+    CapacityLimits, DiskMonitor, DiskSpace, MemberReport, ProgressSample, RECLAIM_GRACE,
+    SnapshotPolicy, StallDetector, StallStatus, StorageView, grace_budget,
+    history_limit::HistoryLimiter, write_budget,
+};
+use crate::membership::{
+    ClusterContext, Stage,
+    admin::{self, LIVE_REPORT_AGE_MAX},
+    cluster_view,
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What was told of a voter's disk counts for so long: more than a new leader takes to hear of all.
+pub(super) const DISK_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// What a job takes on disk beside its body, about.
+const JOB_OVERHEAD_BYTES: u64 = 128;
+
+/// Looks after snapshots, log and disk of one node. Never returns.
+///
+/// The watch for what stands still does not wait for the rest, which writes and proposes: on a disk
+/// that hangs, that would hold it up just then.
+pub(crate) async fn run_maintenance(context: Arc<ClusterContext>, consensus: Consensus) {
+    tokio::join!(
+        watch_stalls(&context, &consensus),
+        maintain_storage(Arc::clone(&context), consensus.clone())
+    );
+}
+
+async fn watch_stalls(context: &ClusterContext, consensus: &Consensus) {
+    let mut detector = StallDetector::default();
+    let mut ticks = interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // Handing over takes seconds if it does not work. The looks go on meanwhile: one that comes late
+    // says that the process stood still.
+    let mut transfer = pin!(Fuse::terminated());
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut transfer => continue,
+            _ = ticks.tick() => {}
+        }
+        if *context.stage.borrow() != Stage::Running {
+            continue;
+        }
+        if let Some(activity) = check_stall(&mut detector, context, consensus)
+            && transfer.is_terminated()
+        {
+            transfer.set(step_down_after_stall(activity, context, consensus).fuse());
+        }
+    }
+}
+
+async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
+    let mut maintenance = Maintenance {
+        policy: SnapshotPolicy::default(),
+        disk_monitor: DiskMonitor::default(),
+        compaction: None,
+        low_on_disk: false,
+        low_disk_periods: BTreeMap::new(),
+        leader_since: None,
+        written_membership: None,
+        context,
+        consensus,
+    };
+    let mut history_limiter = HistoryLimiter::default();
+    let mut ticks = interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        *maintenance.context.last_heartbeat.lock() = crate::now();
+        if *maintenance.context.stage.borrow() != Stage::Running {
+            continue;
+        }
+        maintenance.step_down_if_unfit().await;
+        maintenance.check_disks().await;
+        maintenance.update_capacity_limits().await;
+        if maintenance.leader_since.is_some() {
+            history_limiter
+                .update(&maintenance.context, &maintenance.consensus)
+                .await;
+        }
+        maintenance.snapshot_and_purge().await;
+        maintenance.update_member_list().await;
+    }
+}
+
+/// What stands still, so that this node should not lead.
+fn check_stall(
+    detector: &mut StallDetector,
+    context: &ClusterContext,
+    consensus: &Consensus,
+) -> Option<&'static str> {
+    let metrics = consensus.metrics();
+    let progress = ProgressSample {
+        submitted: metrics.last_log.unwrap_or_default(),
+        written: consensus
+            .write_progress()
+            .map_or(0, |position| position.index),
+        committed: consensus.committed(),
+        applied: metrics.applied.unwrap_or_default(),
+        oldest_write_age: context.disk.oldest_write_age(),
+    };
+    let activity = match detector.check(crate::since(context.started_at), progress) {
+        StallStatus::Fatal => {
+            fail_stop("a log write has not completed within 10 s and is treated as failed");
+            return None;
+        }
+        StallStatus::Stalled(activity) => Some(activity),
+        StallStatus::Progressing => None,
+    };
+    context.stalled.store(activity.is_some(), Ordering::Relaxed);
+    consensus.allow_campaign(activity.is_none() && context.can_lead());
+    activity
+}
+
+/// Hands leadership over, if this node has it and there is somebody to take it.
+async fn step_down_after_stall(
+    activity: &'static str,
+    context: &ClusterContext,
+    consensus: &Consensus,
+) {
+    if consensus.role().borrow().leader_term().is_none() {
+        return;
+    }
+    let cluster_view = cluster_view(context, consensus);
+    match cluster_view.transferee(None) {
+        Some(to) => {
+            error!(what = activity, %to, "the leader has stalled; transferring leadership");
+            if let Err(error) = admin::transfer_to(context, consensus, to).await {
+                warn!(refused = %error, "cannot transfer leadership");
+            }
+        }
+        None => warn!(
+            what = activity,
+            "the leader has stalled, and no other voter is reachable"
+        ),
+    }
+}
+
+struct Maintenance {
+    policy: SnapshotPolicy,
+    disk_monitor: DiskMonitor,
+    /// Gives back room, if it has not ended.
+    compaction: Option<JoinHandle<()>>,
+    /// Whether the own disk is below its mark.
+    low_on_disk: bool,
+    /// The voters that are short of disk while the others have room.
+    low_disk_periods: BTreeMap<NodeId, LowDiskPeriod>,
+    /// Since when this node leads, if it does.
+    leader_since: Option<Instant>,
+    /// Where the membership stands that the folder's list was made from.
+    written_membership: Option<Position>,
+    context: Arc<ClusterContext>,
+    consensus: Consensus,
+}
+
+/// The start of a voter's shortage, as this node saw it.
+struct LowDiskPeriod {
+    since: Instant,
+    /// The end of this node's log then, and what the approximate count of bytes after it started from.
+    index: Option<u64>,
+    bytes: u64,
+}
+
+impl Maintenance {
+    /// Keeps the list of members in the folder up to date.
+    async fn update_member_list(&mut self) {
+        let membership = self.context.membership();
+        if membership.position.is_none() || membership.position == self.written_membership {
+            return;
+        }
+        self.written_membership = membership.position;
+        let (disk, local_id) = (self.context.disk.clone(), self.context.id());
+        let result = blocking(move || disk.write_member_list(&membership, local_id)).await;
+        if let Err(error) = result {
+            // The next change is noted again; what matters stands in the log.
+            warn!(%error, "cannot write the member list");
+        }
+    }
+
+    /// A leader whose state turned out to be wrong, or without which the cluster goes on for want of
+    /// disk, hands over as soon as somebody can take over. Until then it goes on ordering the log: for
+    /// that its state is not asked.
+    async fn step_down_if_unfit(&mut self) {
+        let Self {
+            context, consensus, ..
+        } = self;
+        let is_unfit = context.quarantine_reason.get().is_some()
+            || self.disk_monitor.should_exclude(context.id());
+        if !is_unfit || consensus.role().borrow().leader_term().is_none() {
+            return;
+        }
+        let cluster_view = cluster_view(context, consensus);
+        if let Some(to) = cluster_view.transferee(None)
+            && let Err(error) = admin::transfer_to(context, consensus, to).await
+        {
+            warn!(refused = %error, "this node is quarantined or low on disk space, but cannot transfer leadership");
+        }
+    }
+
+    /// Every node looks whether it is left out; the leader keeps "puts refused" as the disks of all
+    /// voters want it.
+    async fn check_disks(&mut self) {
+        let Self {
+            context,
+            consensus,
+            disk_monitor,
+            ..
+        } = self;
+        let (threshold, local_id) = (context.disk_threshold, context.id());
+        let membership = consensus.membership();
+        let rows: Vec<_> = membership
+            .all_voters()
+            .into_iter()
+            .map(|id| {
+                let row = context.member_table.get(id);
+                (id, row.filter(|(_, age)| *age <= DISK_REPORT_AGE_MAX))
+            })
+            .collect();
+        let voters: Vec<_> = rows
+            .iter()
+            .map(|(id, row)| (*id, row.as_ref().map(|(report, _)| report.disk)))
+            .collect();
+        if disk_monitor.update(threshold, &voters) {
+            let name = |id: &NodeId| Some((*id, membership.members.get(id)?.name.clone()));
+            let low_voters: BTreeMap<_, _> =
+                disk_monitor.low_voters().iter().filter_map(name).collect();
+            if low_voters.is_empty() {
+                info!("all nodes have enough disk space again");
+            } else {
+                let nodes = low_voters.values().cloned().collect::<Vec<_>>().join(", ");
+                warn!(
+                    nodes,
+                    puts_refused = disk_monitor.refuses_puts(),
+                    "low on disk space"
+                );
+            }
+            *context.low_disk_voters.lock() = low_voters;
+        }
+        self.low_disk_periods
+            .retain(|id, _| disk_monitor.should_exclude(*id));
+        for id in disk_monitor
+            .low_voters()
+            .iter()
+            .filter(|id| disk_monitor.should_exclude(**id))
+        {
+            self.low_disk_periods.entry(*id).or_insert_with(|| {
+                let index = consensus.metrics().last_log;
+                LowDiskPeriod {
+                    since: crate::now(),
+                    index,
+                    bytes: context.disk.log_bytes_after(index),
+                }
+            });
+        }
+        // What a disk has room for, and what was taken in since it was looked at.
+        let budget = |report: &MemberReport| {
+            let since = context.disk.log_bytes_after(Some(report.applied));
+            (report.disk, since)
+        };
+        let own_report = context
+            .member_table
+            .get(local_id)
+            .map(|(report, _)| report)
+            .unwrap_or_default();
+        self.low_on_disk = threshold.is_low(own_report.disk, self.low_on_disk);
+        let grace = self.low_disk_periods.get(&local_id).map(|period| {
+            // A purge must not reopen a grace period that has ended.
+            if context.excluded.load(Ordering::Relaxed) {
+                return 0;
+            }
+            let accepted = context
+                .disk
+                .log_bytes_after(period.index)
+                .saturating_sub(period.bytes);
+            grace_budget(
+                threshold,
+                own_report.disk,
+                crate::since(period.since),
+                accepted,
+            )
+        });
+        context.set_excluded(grace == Some(0));
+        let own_budget = if grace.is_some() {
+            0
+        } else if disk_monitor.refuses_puts() {
+            // It is needed: what is left is for this.
+            u64::MAX
+        } else {
+            write_budget(threshold, &[budget(&own_report)]).max(1)
+        };
+        consensus.set_append_quota(grace.unwrap_or(own_budget));
+
+        if context.leader_term().is_none() {
+            self.leader_since = None;
+            return;
+        }
+        let since = *self.leader_since.get_or_insert_with(crate::now);
+        if crate::since(since) < LIVE_REPORT_AGE_MAX {
+            // Not all have reported yet.
+            return;
+        }
+        let voter_usage: Vec<_> = rows
+            .iter()
+            .map(|(_, row)| match row {
+                Some((report, _)) => budget(report),
+                None => (DiskSpace::default(), u64::MAX),
+            })
+            .collect();
+        // A leader takes in whatever it orders: until it has handed over, its own disk counts, too.
+        let budget = write_budget(threshold, &voter_usage).min(own_budget);
+        if let Some(data_plane) = context.data_plane.get() {
+            data_plane.set_write_budget(budget);
+        }
+        let wanted = disk_monitor.refuses_puts() || budget == 0;
+        let current = consensus.with_machine(|machine| machine.server().puts_refused);
+        if wanted != current {
+            info!(
+                wanted,
+                "changing whether puts are refused for lack of disk space"
+            );
+            let command = vec![LeaderCommand::Set(Setting::PutsRefused(wanted))];
+            if let Err(error) = admin::propose(context, command).await {
+                warn!(
+                    error,
+                    wanted, "cannot change whether puts are refused; will retry"
+                );
+            }
+        }
+    }
+
+    /// The leader keeps the bounds of what there may be as the members can hold it. Every member has all
+    /// jobs in memory, and must be able to start with them; a majority must have the bodies on disk.
+    async fn update_capacity_limits(&self) {
+        let Self {
+            context, consensus, ..
+        } = self;
+        let all_could_report = self
+            .leader_since
+            .is_some_and(|since| crate::since(since) >= LIVE_REPORT_AGE_MAX);
+        if !all_could_report {
+            return;
+        }
+        let membership = consensus.membership();
+        let rows = |ids: BTreeSet<NodeId>| -> Vec<Option<MemberReport>> {
+            let row = |id| Some(context.member_table.get(id)?.0);
+            ids.into_iter().map(row).collect()
+        };
+        let members = rows(membership.members.keys().copied().collect());
+        let voters = rows(membership.all_voters());
+        let current = consensus.with_machine(CapacityLimits::from_machine);
+        let wanted = current.for_members(context.disk_threshold, &members, &voters);
+        let mut commands = Vec::new();
+        if wanted.jobs != current.jobs {
+            commands.push(LeaderCommand::Set(Setting::JobsMax(wanted.jobs)));
+        }
+        if wanted.tubes != current.tubes {
+            commands.push(LeaderCommand::Set(Setting::TubesMax(wanted.tubes)));
+        }
+        if wanted.job_bytes != current.job_bytes {
+            commands.push(LeaderCommand::Set(Setting::JobBytesMax(wanted.job_bytes)));
+        }
+        if !commands.is_empty() {
+            info!(?wanted, "updating the cluster's capacity limits");
+            if let Err(error) = admin::propose(context, commands).await {
+                warn!(
+                    error,
+                    "cannot update the cluster's capacity limits; will retry"
+                );
+            }
+        }
+    }
+
+    async fn snapshot_and_purge(&mut self) {
+        let view = self.storage_view();
+        if self.policy.should_snapshot(&view) {
+            info!(
+                applied = view.applied,
+                short_of_disk = view.low_on_disk,
+                "taking a snapshot"
+            );
+            self.consensus.trigger_snapshot().await;
+        }
+        if self.compaction.as_ref().is_none_or(JoinHandle::is_finished)
+            && self.policy.should_compact(&view)
+        {
+            let disk = self.context.disk.clone();
+            self.compaction = Some(tokio::spawn(async move {
+                if let Err(error) = blocking(move || disk.compact()).await {
+                    warn!(%error, "compaction failed");
+                }
+            }));
+        }
+        if let Some(upto) = self.policy.next_purge_index(&view) {
+            info!(upto, "purging log entries covered by the snapshot");
+            self.consensus.purge(upto).await;
+        }
+    }
+
+    fn storage_view(&self) -> StorageView {
+        let Self {
+            context,
+            consensus,
+            low_on_disk,
+            ..
+        } = self;
+        let metrics = consensus.metrics();
+        let membership = consensus.membership();
+        // The leader knows what each has; others know it from the leader's table. One that takes nothing
+        // in for want of disk gets the state when it has room for that.
+        let is_live = |id: NodeId| {
+            context
+                .member_table
+                .has_report_within(id, LIVE_REPORT_AGE_MAX)
+                && self
+                    .low_disk_periods
+                    .get(&id)
+                    .is_none_or(|period| crate::since(period.since) < RECLAIM_GRACE)
+        };
+        // A member that may have no room for a snapshot next to its state can only catch up from the log, so the log is
+        // kept while it restarts. One that has not reported yet is assumed to have a disk like this node's.
+        let state_bytes = context.disk.state_bytes();
+        let disk = |id| {
+            context
+                .member_table
+                .get(id)
+                .and_then(|(report, _)| report.disk.if_known())
+        };
+        let depends_on_log = |id: NodeId| {
+            let space = disk(id).or_else(|| disk(context.id())).unwrap_or_default();
+            space.free / 2 < state_bytes && !self.disk_monitor.should_exclude(id)
+        };
+        let retains_log_for =
+            |id: &&NodeId| **id != context.id() && (is_live(**id) || depends_on_log(**id));
+        let matched = membership.members.keys().filter(retains_log_for).map(|id| {
+            let peer = metrics.peers.iter().find(|peer| peer.node == *id);
+            let matched = peer.and_then(|peer| peer.matched);
+            matched.unwrap_or_else(|| context.member_table.durable_progress(*id).flushed)
+        });
+        let snapshot = metrics.snapshot.map(|position| position.index);
+        // Openraft sends a snapshot to whoever lacks what is purged.
+        let purged = metrics.purged.unwrap_or_default();
+        let needs_snapshot = metrics.peers.iter().any(|peer| {
+            context
+                .member_table
+                .has_report_within(peer.node, LIVE_REPORT_AGE_MAX)
+                && peer.matched.unwrap_or_default() < purged
+        });
+        let any_excluded =
+            !self.disk_monitor.refuses_puts() && !self.disk_monitor.low_voters().is_empty();
+        let own_row = context.member_table.get(context.id());
+        let volume_bytes = own_row.map_or(0, |(report, _)| report.disk.total);
+        let (job_total, limits_history) = consensus.with_machine(|machine| {
+            let server = machine.server();
+            let job_total = server.ready + server.reserved + server.delayed + server.buried;
+            let (history_bytes, limit) = machine.history_bytes();
+            (
+                server.job_bytes + job_total * JOB_OVERHEAD_BYTES + history_bytes,
+                limit.is_some_and(|limit| history_bytes >= limit / 2),
+            )
+        });
+        StorageView {
+            now: crate::since(context.started_at),
+            log_bytes: context.disk.log_bytes_after(snapshot),
+            retention_index: context
+                .disk
+                .log_index_keeping(StorageView::retained_log_bytes(volume_bytes, *low_on_disk)),
+            state_bytes,
+            applied: metrics.applied.unwrap_or_default(),
+            snapshot_index: snapshot.unwrap_or_default(),
+            min_matched: matched.min(),
+            volume_bytes,
+            low_on_disk: *low_on_disk,
+            job_bytes: job_total,
+            limits_history,
+            peer_needs_snapshot: context.leader_term().is_some()
+                && (needs_snapshot || any_excluded),
+        }
+    }
+}

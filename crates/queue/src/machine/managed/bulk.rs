@@ -1,0 +1,251 @@
+//! What people do to many messages at once.
+
+use std::collections::BTreeMap;
+
+use trellis_types::JobId;
+
+use super::memory::MemoryPurpose;
+use super::{
+    super::{
+        Machine,
+        jobs::{Job, PackedState},
+    },
+    settle::RemovalReason,
+};
+use crate::{
+    JobState, Outcome, TubeId,
+    managed::{BulkCommand, BulkOperation, Cutoff, ManagedReply, Phase, QueueError},
+};
+
+impl Machine {
+    /// Looks at each message again: what has changed since it was chosen is left alone, so a request may
+    /// be repeated, and what came later is never touched.
+    pub(in super::super) fn apply_bulk(
+        &mut self,
+        command: &BulkCommand,
+        out: &mut Outcome,
+    ) -> ManagedReply {
+        let Some(tube) = self.tube_ids.get(&command.tube).copied() else {
+            return ManagedReply::BulkApplied(0);
+        };
+        let target = match &command.action {
+            BulkOperation::Move(name) if self.rejects_puts_to(name) => {
+                return ManagedReply::Refused(QueueError::WrongGroup);
+            }
+            BulkOperation::Move(name) => match self.tube_ids.get(name).copied() {
+                Some(target) => Some(target),
+                None => return ManagedReply::Refused(QueueError::NoQueue),
+            },
+            _ => None,
+        };
+        let mut jobs = command.jobs.clone();
+        if self.at_level_3() && !matches!(command.action, BulkOperation::Delete { .. }) {
+            jobs.retain(|id| {
+                self.is_selected(*id, tube, command) && !self.reservations.contains_key(id)
+            });
+            jobs.sort_by_cached_key(|id| (self.arrival_rank(*id, tube), *id));
+            jobs.dedup();
+            if let Err(error) = self.check_target_capacity(&jobs, tube, &command.action, target) {
+                return ManagedReply::Refused(error);
+            }
+        }
+        let mut changed = 0_u32;
+        for id in jobs {
+            if self.is_selected(id, tube, command)
+                && self.apply_bulk_to_message(id, tube, &command.action, target, out)
+            {
+                changed = changed.saturating_add(1);
+            }
+        }
+        ManagedReply::BulkApplied(changed)
+    }
+
+    fn is_selected(&self, id: JobId, queue: TubeId, command: &BulkCommand) -> bool {
+        self.locate_message(queue, id).is_some()
+            && self.precedes_cutoff(id, command.cutoff)
+            && command
+                .phase
+                .is_none_or(|phase| self.phase_of(id, queue) == Some(phase))
+    }
+
+    /// Orders the messages in `queue`, and after them its dead letters, which may be in several queues.
+    fn arrival_rank(&self, id: JobId, queue: TubeId) -> Option<(bool, u64)> {
+        let job = self.jobs.get(id)?;
+        match job.tube == queue {
+            true => Some((false, job.order)),
+            false => Some((true, self.attributes.get(&id)?.arrival?.sequence)),
+        }
+    }
+
+    /// Checks that all messages fit where they go. Moving only those that fit could reorder a key.
+    fn check_target_capacity(
+        &self,
+        jobs: &[JobId],
+        queue: TubeId,
+        action: &BulkOperation,
+        target: Option<TubeId>,
+    ) -> Result<(), QueueError> {
+        let mut added: BTreeMap<TubeId, (u64, u64)> = BTreeMap::new();
+        for job in jobs.iter().filter_map(|id| self.jobs.get(*id)) {
+            let target = match action {
+                BulkOperation::Retry if job.tube == queue => None,
+                BulkOperation::Retry | BulkOperation::Redrive => self.redrive_target(job.id),
+                BulkOperation::Move(_) | BulkOperation::Delete { .. } => target,
+            };
+            if let Some(target) = target.filter(|target| *target != job.tube) {
+                let (messages, bytes) = added.entry(target).or_default();
+                *messages = messages.saturating_add(1);
+                *bytes = bytes.saturating_add(job.body_bytes.into());
+            }
+        }
+        // Jobs of a plain tube have reserved no memory for their failures.
+        let failure_bytes = added.iter().map(|(target, (messages, _))| {
+            let per_message = self
+                .failure_bytes_in(*target)
+                .saturating_sub(self.failure_bytes_in(queue));
+            messages.saturating_mul(per_message)
+        });
+        if !self.has_free_bytes(
+            failure_bytes.fold(0, u64::saturating_add),
+            MemoryPurpose::Growth,
+        ) {
+            return Err(QueueError::MemoryFull);
+        }
+        added
+            .into_iter()
+            .try_for_each(|(target, (messages, bytes))| {
+                self.check_queue_limits(target, messages, bytes)
+            })
+    }
+
+    /// The queue in which a message died, if it still exists and is open. From level 4, a queue that was created again
+    /// under that name takes its place.
+    fn redrive_target(&self, id: JobId) -> Option<TubeId> {
+        let source = match self.at_level_4() {
+            true => self.queue_named(&self.attributes.get(&id)?.dead_letter.as_ref()?.queue)?,
+            false => self.dead_letter_source(id)?,
+        };
+        (!self.managed(source)?.config.policy.closed).then_some(source)
+    }
+
+    fn apply_bulk_to_message(
+        &mut self,
+        id: JobId,
+        queue: TubeId,
+        action: &BulkOperation,
+        target: Option<TubeId>,
+        out: &mut Outcome,
+    ) -> bool {
+        let is_in_flight = self.reservations.contains_key(&id);
+        match action {
+            BulkOperation::Delete { include_in_flight } if is_in_flight && !include_in_flight => {
+                false
+            }
+            // A dead letter in flight belongs to the workers of the dead-letter queue.
+            BulkOperation::Delete { .. }
+                if is_in_flight
+                    && self.at_level_3()
+                    && self.jobs.get(id).is_some_and(|job| job.tube != queue) =>
+            {
+                false
+            }
+            BulkOperation::Delete { .. } => {
+                self.remove_message(id, RemovalReason::Deleted);
+                true
+            }
+            _ if is_in_flight => false,
+            BulkOperation::Retry => {
+                // One that fell from here comes back.
+                if self.jobs.get(id).is_some_and(|job| job.tube != queue) {
+                    return self.redrive(id, out);
+                }
+                self.reset_failures(id);
+                self.make_ready_with(id, count_kick, out);
+                true
+            }
+            BulkOperation::Redrive => self.redrive(id, out),
+            BulkOperation::Move(_) => {
+                let other_tube = target
+                    .filter(|target| self.jobs.get(id).is_some_and(|job| job.tube != *target));
+                let Some(target) = other_tube else {
+                    return false;
+                };
+                let state = match self.jobs.get(id).map(|job| job.state) {
+                    Some(PackedState::Delayed(until)) if self.at_level_3() => {
+                        JobState::Delayed { until }
+                    }
+                    _ => JobState::Ready,
+                };
+                self.move_message(id, target, state, |_| {}, out);
+                true
+            }
+        }
+    }
+
+    /// Brings a dead letter back to where it died. It stays if that is no queue any more, or takes
+    /// nothing.
+    fn redrive(&mut self, id: JobId, out: &mut Outcome) -> bool {
+        let Some(source) = self.redrive_target(id) else {
+            return false;
+        };
+        if self.jobs.get(id).is_some_and(|job| job.tube == source) {
+            self.reset_failures(id);
+            self.make_ready_with(id, count_kick, out);
+        } else {
+            self.move_message(id, source, JobState::Ready, count_kick, out);
+        }
+        true
+    }
+
+    /// It is as if this message had never failed here. Where it died before it came is still known.
+    pub(in super::super) fn reset_failures(&mut self, id: JobId) {
+        let tube = self.jobs.get(id).map(|job| job.tube);
+        let died_here = self.dead_letter_source(id) == tube;
+        let has_failed = self
+            .attributes
+            .get(&id)
+            .is_some_and(|attributes| attributes.failures > 0 || died_here);
+        if has_failed {
+            let attributes = self.attributes_mut(id);
+            attributes.failures = 0;
+            attributes.dead_letter.take_if(|_| died_here);
+        }
+    }
+
+    /// Whether a message had entered its queue when the choice was made.
+    pub fn arrived_before(&self, id: JobId, cutoff: Cutoff) -> bool {
+        let arrival = self
+            .attributes
+            .get(&id)
+            .and_then(|attributes| attributes.arrival);
+        id.0 < cutoff.next_job
+            && arrival.map_or(0, |arrival| arrival.sequence) < cutoff.next_sequence
+    }
+
+    /// Whether a message was where it is when the choice was made.
+    pub fn precedes_cutoff(&self, id: JobId, cutoff: Cutoff) -> bool {
+        let burial_sequence = match self.jobs.get(id).map(|job| job.state) {
+            Some(PackedState::Buried(sequence)) => sequence,
+            _ => 0,
+        };
+        burial_sequence < cutoff.next_sequence && self.arrived_before(id, cutoff)
+    }
+
+    /// Where a message is in its life, seen from the queue `from`.
+    pub(super) fn phase_of(&self, id: JobId, queue: TubeId) -> Option<Phase> {
+        let job = self.jobs.get(id)?;
+        if job.tube != queue {
+            return Some(Phase::Dead);
+        }
+        Some(match job.state {
+            PackedState::Ready => Phase::Ready,
+            PackedState::Delayed(_) => Phase::Delayed,
+            PackedState::Reserved => Phase::InFlight,
+            PackedState::Buried(_) => Phase::Dead,
+        })
+    }
+}
+
+fn count_kick(job: &mut Job) {
+    job.kicks = job.kicks.saturating_add(1);
+}

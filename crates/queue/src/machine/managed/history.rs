@@ -1,0 +1,370 @@
+//! Assigns history records to segments, and deletes the oldest segments (docs/adr/0019). The records themselves go to
+//! the store, and `apply` never reads them.
+
+use std::collections::BTreeMap;
+
+use trellis_types::{JobId, Timestamp, TubeName, limits};
+
+use super::{
+    super::{
+        Machine,
+        load::{LoadError, ensure},
+    },
+    digest,
+};
+use crate::{
+    Change, Key, Outcome, TubeId,
+    managed::{
+        HistoryRecord, HistorySegment, HistorySegmentRow, HistoryView, Policy, SegmentRecord,
+    },
+};
+
+/// A segment is closed at this fraction of a queue's limits.
+const SEGMENTS_PER_LIMIT: u64 = 32;
+
+/// Each deleted segment costs the store a range deletion.
+const SEGMENT_MS_MIN: u64 = 1_000;
+
+/// Changed limits can leave many small segments. Beyond this number, the newest one keeps growing.
+const SEGMENTS_MAX: usize = 80;
+
+/// The most segments that one command deletes for lack of disk space. The leader repeats it.
+const SEGMENTS_PER_TRIM_MAX: usize = 1_000;
+
+/// The size of a record, or of an index entry, without its texts.
+const RECORD_BYTES: usize = 96;
+const INDEX_BYTES: usize = 32;
+
+/// The segments of one queue.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in super::super) struct QueueHistory {
+    pub(super) segments: BTreeMap<u64, HistorySegment>,
+    bytes: u64,
+    /// When the oldest one expires.
+    expires_at: Option<Timestamp>,
+}
+
+impl Machine {
+    pub(super) fn keeps_history(&self, tube: TubeId) -> bool {
+        self.history_limits(tube).is_some()
+    }
+
+    /// The age in milliseconds and the size up to which a queue keeps records.
+    fn history_limits(&self, tube: TubeId) -> Option<(u64, u64)> {
+        let policy = &self.managed(tube)?.config.policy;
+        let bytes = policy
+            .history_bytes
+            .unwrap_or(limits::HISTORY_BYTES_DEFAULT);
+        Some((policy.history?.as_ms(), bytes))
+    }
+
+    /// Hands the records of this entry to the store.
+    pub(in super::super) fn emit_history_records(&mut self, out: &mut Outcome) {
+        let mut body_bytes_kept = 0_u64;
+        for (tube, mut record) in std::mem::take(&mut self.report.records) {
+            let Some((_, bytes_max)) = self.history_limits(tube) else {
+                continue;
+            };
+            // The history of a queue that is being deleted is about to go too.
+            let is_deleting = self
+                .managed(tube)
+                .is_some_and(|managed| managed.config.deleting);
+            if is_deleting || self.meta.history_bytes_max == Some(0) {
+                self.record_history_gap(tube, record.at);
+                continue;
+            }
+            if let Some(exit) = &mut record.exit {
+                let bytes = u64::from(exit.body_bytes);
+                let total = body_bytes_kept.saturating_add(bytes);
+                exit.keeps_body = bytes <= limits::HISTORY_BODY_BYTES_MAX.min(bytes_max / 2)
+                    && total <= limits::HISTORY_BODIES_PER_ENTRY_BYTES_MAX;
+                if exit.keeps_body {
+                    body_bytes_kept = total;
+                }
+            }
+            let appended = self.append_history_record(tube, record);
+            out.changes
+                .extend(appended.map(Box::new).map(Change::HistoryRecord));
+            self.trim_history(tube);
+            self.trim_history_to_budget();
+        }
+    }
+
+    fn append_history_record(
+        &mut self,
+        tube: TubeId,
+        record: HistoryRecord,
+    ) -> Option<SegmentRecord> {
+        let (age_max, bytes_max) = self.history_limits(tube)?;
+        let bytes_max = bytes_max.min(self.meta.history_bytes_max.unwrap_or(u64::MAX));
+        let segments = &self.managed(tube)?.history.segments;
+        let open_segment = segments.last_key_value().filter(|(_, last)| {
+            let duration_max = (age_max / SEGMENTS_PER_LIMIT).max(SEGMENT_MS_MIN);
+            segments.len() >= SEGMENTS_MAX
+                || (record.at.ms_since(last.first_at) < duration_max
+                    && last.bytes < bytes_max / SEGMENTS_PER_LIMIT)
+        });
+        let number = match open_segment {
+            Some((number, _)) => *number,
+            None => {
+                let number = self.allocate_sequence();
+                self.history_segments.insert(number, tube);
+                number
+            }
+        };
+        self.mark_dirty(Key::HistorySegment(number));
+        let bytes = record_bytes(&record);
+        self.counts.history_bytes = self.counts.history_bytes.saturating_add(bytes);
+        let history = &mut self.managed_mut(tube)?.history;
+        history.bytes = history.bytes.saturating_add(bytes);
+        let segment = history.segments.entry(number).or_insert(HistorySegment {
+            first_at: record.at,
+            lowest_job: u64::MAX,
+            ..HistorySegment::default()
+        });
+        let position = segment.records;
+        segment.last_at = record.at;
+        segment.lowest_job = segment.lowest_job.min(record.job.0);
+        segment.highest_job = segment.highest_job.max(record.job.0);
+        segment.records = position.saturating_add(1);
+        segment.bytes = segment.bytes.saturating_add(bytes);
+        segment.hash = segment
+            .hash
+            .wrapping_add(digest::record_fingerprint(&record));
+        Some(SegmentRecord {
+            segment: number,
+            position,
+            record,
+        })
+    }
+
+    /// Deletes the segments that exceed the limits of their queue, or all if it keeps no history.
+    pub(in super::super) fn trim_history(&mut self, tube: TubeId) {
+        let limits = self.history_limits(tube);
+        let expires_at = loop {
+            let Some(history) = self.managed(tube).map(|managed| &managed.history) else {
+                return;
+            };
+            let Some((&number, oldest)) = history.segments.first_key_value() else {
+                break None;
+            };
+            let expires_at = limits
+                .filter(|(_, bytes_max)| history.bytes <= *bytes_max)
+                .map(|(age_max, _)| oldest.last_at.after_ms(age_max));
+            match expires_at {
+                Some(at) if at > self.meta.now => break expires_at,
+                _ => self.drop_segment(tube, number),
+            }
+        };
+        self.set_history_timer(tube, expires_at);
+    }
+
+    /// Deletes the oldest segments of any queue while all together exceed what the disks have room for.
+    pub(in super::super) fn trim_history_to_budget(&mut self) {
+        let budget = self.meta.history_bytes_max.unwrap_or(u64::MAX);
+        for _ in 0..SEGMENTS_PER_TRIM_MAX {
+            match self.history_segments.first_key_value() {
+                Some((&number, &tube)) if self.counts.history_bytes > budget => {
+                    self.drop_segment(tube, number);
+                    self.trim_history(tube);
+                }
+                _ => return,
+            }
+        }
+    }
+
+    fn drop_segment(&mut self, tube: TubeId, number: u64) {
+        self.mark_dirty(Key::HistorySegment(number));
+        self.history_segments.remove(&number);
+        let Some(history) = self.managed_mut(tube).map(|managed| &mut managed.history) else {
+            return;
+        };
+        let segment = history.segments.remove(&number).unwrap_or_default();
+        history.bytes = history.bytes.saturating_sub(segment.bytes);
+        self.counts.history_bytes = self.counts.history_bytes.saturating_sub(segment.bytes);
+        self.record_history_gap(tube, segment.last_at);
+    }
+
+    pub(super) fn clear_history(&mut self, tube: TubeId) {
+        while let Some(managed) = self.managed(tube)
+            && let Some((&number, _)) = managed.history.segments.first_key_value()
+        {
+            self.drop_segment(tube, number);
+        }
+        self.set_history_timer(tube, None);
+    }
+
+    /// Records up to this time may be missing.
+    pub(super) fn record_history_gap(&mut self, tube: TubeId, until: Timestamp) {
+        self.mark_dirty(Key::Counters(tube));
+        if let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) {
+            counters.history_complete_since = counters.history_complete_since.max(until);
+        }
+    }
+
+    fn set_history_timer(&mut self, tube: TubeId, at: Option<Timestamp>) {
+        let Some(managed) = self.managed_mut(tube) else {
+            return;
+        };
+        let previous = std::mem::replace(&mut managed.history.expires_at, at);
+        if previous != at {
+            if let Some(previous) = previous {
+                self.timers.history_expiries.remove(&(previous, tube));
+            }
+            self.timers.history_expiries.extend(at.map(|at| (at, tube)));
+        }
+    }
+
+    fn queues_with_history(&self) -> Vec<TubeId> {
+        let tubes = self.tubes.iter().map(|(tube, _)| tube);
+        tubes.filter(|tube| self.keeps_history(*tube)).collect()
+    }
+
+    /// A new cluster lacks what the old one did last. The first ID counts too, because a backup can predate it.
+    pub(in super::super) fn set_history_cluster_id(&mut self, cluster: u64) {
+        if !self.at_level_3() {
+            return;
+        }
+        let previous = std::mem::replace(&mut self.meta.history_cluster_id, cluster);
+        if previous != cluster {
+            for tube in self.queues_with_history() {
+                self.record_history_gap(tube, self.meta.now);
+            }
+        }
+    }
+
+    /// See [`Setting::ArchiveCluster`](crate::Setting::ArchiveCluster).
+    pub fn history_cluster_id(&self) -> u64 {
+        self.meta.history_cluster_id
+    }
+
+    /// Makes all history a gap, because a backup has no records. Returns the rows that changed.
+    pub fn discard_history(&mut self) -> Vec<Key> {
+        for tube in self.queues_with_history() {
+            self.clear_history(tube);
+            self.record_history_gap(tube, self.meta.now);
+        }
+        let changed = self.dirty.iter().copied().collect();
+        self.emit_changes(&mut Outcome::default());
+        changed
+    }
+
+    pub(super) fn segment_row(&self, number: u64) -> Option<HistorySegmentRow> {
+        let tube = *self.history_segments.get(&number)?;
+        let segment = *self.managed(tube)?.history.segments.get(&number)?;
+        Some(HistorySegmentRow {
+            tube,
+            number,
+            segment,
+        })
+    }
+
+    /// Takes the rows in ascending order, once their queues are loaded.
+    pub(super) fn load_segment(&mut self, row: &HistorySegmentRow) -> Result<(), LoadError> {
+        let (tube, number, segment) = (row.tube, row.number, row.segment);
+        let invalid = || format!("history segment {number} does not belong to a queue");
+        let (age_max, _) = self
+            .history_limits(tube)
+            .ok_or_else(|| LoadError(invalid()))?;
+        ensure(number < self.meta.next_sequence, || {
+            format!("history segment {number} has a number that was never assigned")
+        })?;
+        self.history_segments.insert(number, tube);
+        self.counts.history_bytes = self.counts.history_bytes.saturating_add(segment.bytes);
+        let history = &mut self
+            .managed_mut(tube)
+            .ok_or_else(|| LoadError(invalid()))?
+            .history;
+        history.segments.insert(number, segment);
+        history.bytes = history.bytes.saturating_add(segment.bytes);
+        if history.expires_at.is_none() {
+            self.set_history_timer(tube, Some(segment.last_at.after_ms(age_max)));
+        }
+        Ok(())
+    }
+
+    /// What a queue has kept; `None` if it keeps no history.
+    pub fn history(&self, name: &TubeName) -> Option<HistoryView> {
+        let tube = self
+            .queue_named(name)
+            .filter(|id| self.keeps_history(*id))?;
+        let managed = self.managed(tube)?;
+        Some(HistoryView {
+            complete_since: managed.counters.history_complete_since,
+            bytes: managed.history.bytes,
+            is_suspended: self.meta.history_bytes_max == Some(0),
+        })
+    }
+
+    /// The number of records in those segments of a queue that `policy` would have begun to delete at this time.
+    pub fn count_history_over_limits(
+        &self,
+        name: &TubeName,
+        policy: &Policy,
+        at: Timestamp,
+    ) -> u64 {
+        let bytes_max = policy
+            .history_bytes
+            .unwrap_or(limits::HISTORY_BYTES_DEFAULT);
+        let mut bytes = 0_u64;
+        let newest_first = self.history_segments(name).into_iter().rev();
+        let over_limits = newest_first.filter(|(_, segment)| {
+            bytes = bytes.saturating_add(segment.bytes);
+            bytes > bytes_max
+                || policy
+                    .history
+                    .is_none_or(|age| segment.first_at.after(age) <= at)
+        });
+        over_limits.fold(0, |sum, (_, segment)| sum.saturating_add(segment.records))
+    }
+
+    /// The segments of a queue by number, oldest first.
+    pub fn history_segments(&self, name: &TubeName) -> Vec<(u64, HistorySegment)> {
+        let managed = self.queue_named(name).and_then(|tube| self.managed(tube));
+        let segments = managed.into_iter().flat_map(|item| &item.history.segments);
+        segments.map(|(number, item)| (*number, *item)).collect()
+    }
+
+    /// The segments of all queues that can have records of a message.
+    pub fn segments_covering(&self, job: JobId) -> Vec<(TubeName, u64)> {
+        let queues = self.timers.history_expiries.iter();
+        let queues = queues.filter_map(|(_, tube)| self.tubes.get(*tube));
+        queues
+            .filter_map(|tube| Some((&tube.name, &tube.managed.as_ref()?.history.segments)))
+            .flat_map(|(name, segments)| {
+                let covering = segments
+                    .iter()
+                    .filter(move |(_, segment)| segment.covers(job));
+                covering.map(move |(number, _)| (name.clone(), *number))
+            })
+            .collect()
+    }
+
+    /// The size of the history of all queues, and the limit that the leader has set for it.
+    pub fn history_bytes(&self) -> (u64, Option<u64>) {
+        (self.counts.history_bytes, self.meta.history_bytes_max)
+    }
+}
+
+/// About what the store writes for a record. The sizes are constants of feature level 3.
+fn record_bytes(record: &HistoryRecord) -> u64 {
+    let attempt = record.attempt.iter().flat_map(|attempt| {
+        let worker = attempt.worker.iter();
+        let texts = worker.flat_map(|info| [&info.address, &info.name, &info.token]);
+        texts.chain([&attempt.error]).map(String::len)
+    });
+    let exit = record.exit.iter().flat_map(|exit| {
+        let labels = exit.labels.iter();
+        let labels = labels.flat_map(|(name, value)| [INDEX_BYTES, name.len(), value.len()]);
+        let key = exit.key.iter().flat_map(|key| [INDEX_BYTES, key.len()]);
+        let body = usize::try_from(exit.body_bytes).ok();
+        labels
+            .chain(key)
+            .chain(body.filter(|_| exit.keeps_body))
+            .chain([exit.error.len()])
+    });
+    let bytes = attempt
+        .chain(exit)
+        .fold(RECORD_BYTES, usize::saturating_add);
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}

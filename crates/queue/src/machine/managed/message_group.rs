@@ -1,0 +1,237 @@
+//! Lanes: the messages of one key, of which only the first stands among those that may be delivered,
+//! and only while the lane is open. Order, turns and limits of each key follow from that.
+
+use trellis_types::{
+    JobId,
+    seeded::{Bug, planted},
+};
+
+use super::{
+    super::{Machine, jobs::ReadyKey},
+    memory::message_group_bytes,
+};
+use crate::{
+    JobState, Key, TubeId,
+    managed::{MessageGroupId, MessageGroupRow},
+};
+
+/// The messages of one key.
+#[derive(Clone, Debug, PartialEq)]
+pub(in super::super) struct MessageGroup {
+    pub(super) tube: TubeId,
+    pub(super) key: String,
+    /// Under which order number its first message is shown, where keys take turns; else 0.
+    pub(super) order: u64,
+    /// All its messages.
+    pub(super) messages: u64,
+    /// Those with a worker.
+    pub(super) in_flight: u32,
+    /// Those that wait for their next attempt.
+    pub(super) in_backoff: u32,
+    /// The one that may be delivered, as it stands among the tube's ready messages.
+    pub(super) head: Option<ReadyKey>,
+}
+
+impl MessageGroup {
+    pub(super) fn new(tube: TubeId, key: String, order: u64) -> Self {
+        Self {
+            tube,
+            key,
+            order,
+            messages: 0,
+            in_flight: 0,
+            in_backoff: 0,
+            head: None,
+        }
+    }
+
+    pub(super) fn row(&self, id: MessageGroupId) -> MessageGroupRow {
+        MessageGroupRow {
+            id,
+            tube: self.tube,
+            key: self.key.clone(),
+            order: self.order,
+        }
+    }
+}
+
+impl Machine {
+    /// The lane of a message, if it has a key.
+    pub(in super::super) fn message_group_of(&self, job: JobId) -> Option<MessageGroupId> {
+        self.attributes.get(&job)?.message_group
+    }
+
+    /// The lane of a key, made if it has none.
+    pub(super) fn get_or_create_message_group(
+        &mut self,
+        tube: TubeId,
+        key: &str,
+    ) -> Option<MessageGroupId> {
+        if let Some(message_group) = self.managed(tube)?.message_group_ids.get(key) {
+            return Some(*message_group);
+        }
+        let id = MessageGroupId(self.allocate_sequence());
+        self.mark_dirty(Key::MessageGroup(id));
+        self.account_memory(0, message_group_bytes(key));
+        self.message_groups
+            .insert(id, MessageGroup::new(tube, key.to_owned(), 0));
+        self.managed_mut(tube)?
+            .message_group_ids
+            .insert(key.to_owned(), id);
+        Some(id)
+    }
+
+    /// A message of a lane enters a state (`more`) or leaves it. What the lane shows is looked at by
+    /// [`Self::show_lanes`], before anybody asks.
+    pub(in super::super) fn update_message_group_counts(
+        &mut self,
+        id: MessageGroupId,
+        state: JobState,
+        was_delivered: bool,
+        is_added: bool,
+    ) {
+        let Some(message_group) = self.message_groups.get_mut(&id) else {
+            return;
+        };
+        let adjust = |count: u32| match is_added {
+            true => count.saturating_add(1),
+            false => count.saturating_sub(1),
+        };
+        message_group.messages = match is_added {
+            true => message_group.messages.saturating_add(1),
+            false => message_group.messages.saturating_sub(1),
+        };
+        match state {
+            JobState::Reserved { .. } => message_group.in_flight = adjust(message_group.in_flight),
+            JobState::Delayed { .. } if was_delivered => {
+                message_group.in_backoff = adjust(message_group.in_backoff)
+            }
+            JobState::Delayed { .. } | JobState::Ready | JobState::Buried { .. } => {}
+        }
+        self.changed_message_groups.insert(id);
+    }
+
+    /// Another policy: every lane may show another message, or none.
+    pub(super) fn invalidate_all_heads(&mut self, tube: TubeId) {
+        let ids = self.managed(tube).map(|managed| {
+            managed
+                .message_group_ids
+                .values()
+                .copied()
+                .collect::<Vec<_>>()
+        });
+        self.changed_message_groups.extend(ids.unwrap_or_default());
+    }
+
+    /// Lets each lane that has changed show what it may: its first ready message, if not too many of
+    /// its others are under way.
+    pub(in super::super) fn refresh_heads(&mut self) {
+        while let Some(id) = self.changed_message_groups.pop_first() {
+            self.refresh_head(id);
+        }
+        while let Some(tube) = self.changed_shared_turns.pop_first() {
+            self.advance_shared_turn(tube);
+        }
+    }
+
+    fn refresh_head(&mut self, id: MessageGroupId) {
+        let Some(message_group) = self.message_groups.get(&id) else {
+            return;
+        };
+        let (tube, head, messages) = (
+            message_group.tube,
+            message_group.head,
+            message_group.messages,
+        );
+        let Some(managed) = self.managed(tube) else {
+            return;
+        };
+        let fair = managed.config.policy.per_key.fair && !planted(Bug::TurnsIgnored);
+        let first = self.eligible_head(id);
+        let is_same = match (head, first) {
+            // Its turn stays.
+            (Some(head), Some(first)) if fair && head.order == message_group.order => {
+                (head.priority, head.job) == (first.priority, first.job)
+            }
+            (head, first) => head == first && !(fair && first.is_some()),
+        };
+        if !is_same {
+            let order = match first {
+                Some(_) if fair => self.next_order(tube),
+                _ => 0,
+            };
+            let new_head = first.map(|ready_key| match fair {
+                true => ReadyKey { order, ..ready_key },
+                false => ready_key,
+            });
+            if self
+                .message_groups
+                .get(&id)
+                .is_some_and(|message_group| message_group.order != order)
+            {
+                self.mark_dirty(Key::MessageGroup(id));
+            }
+            if let Some(message_group) = self.message_groups.get_mut(&id) {
+                message_group.order = order;
+                message_group.head = new_head;
+            }
+            self.replace_head(tube, head, new_head);
+        }
+        if messages == 0 {
+            self.mark_dirty(Key::MessageGroup(id));
+            if let Some(message_group) = self.message_groups.remove(&id)
+                && let Some(managed) = self.managed_mut(tube)
+            {
+                managed.message_group_ids.remove(&message_group.key);
+                self.account_memory(message_group_bytes(&message_group.key), 0);
+            }
+        }
+    }
+
+    /// The message that an open lane may show, at its own place.
+    pub(super) fn eligible_head(&self, id: MessageGroupId) -> Option<ReadyKey> {
+        let message_group = self.message_groups.get(&id)?;
+        let managed = self.managed(message_group.tube)?;
+        let per_key = managed.config.policy.per_key;
+        let backoff_blocks = per_key.ordered && !planted(Bug::OrderLostInBackOff);
+        let in_backoff = if backoff_blocks {
+            message_group.in_backoff
+        } else {
+            0
+        };
+        if message_group.in_flight.saturating_add(in_backoff) >= per_key.in_flight_max() {
+            return None;
+        }
+        if self.is_fifo(message_group.tube) {
+            return Some(
+                self.jobs
+                    .get(managed.arrival_order.first_ready(id)?)?
+                    .ready_key(),
+            );
+        }
+        let (found, ready_key) = managed.keyed_ready.range((id, ReadyKey::FIRST)..).next()?;
+        (*found == id).then_some(*ready_key)
+    }
+
+    pub(super) fn replace_head(
+        &mut self,
+        tube: TubeId,
+        old: Option<ReadyKey>,
+        new: Option<ReadyKey>,
+    ) {
+        let Some(tube) = self.tubes.get_mut(tube) else {
+            return;
+        };
+        let Some(managed) = &mut tube.managed else {
+            return;
+        };
+        if let Some(old) = old {
+            tube.ready.remove(&old);
+            managed.head_count = managed.head_count.saturating_sub(1);
+        }
+        if let Some(new) = new {
+            tube.ready.insert(new);
+            managed.head_count = managed.head_count.saturating_add(1);
+        }
+    }
+}

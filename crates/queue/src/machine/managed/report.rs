@@ -1,0 +1,137 @@
+//! Reports what happens to the messages of queues: records for the archive, and timings for metrics. Nothing here
+//! changes replicated state.
+
+use trellis_types::{JobId, Timestamp};
+
+use super::super::Machine;
+use crate::{
+    Timing, TimingKind, TubeId,
+    managed::{Attempt, AttemptOutcome, ExitReason, HistoryRecord, MessageExit, Totals},
+};
+
+/// What the current entry has to report. Empty between applies.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in super::super) struct EntryReport {
+    pub(in super::super) records: Vec<(TubeId, HistoryRecord)>,
+    pub(in super::super) timings: Vec<Timing>,
+    pub(in super::super) totals: Totals,
+    pub(in super::super) excused_deliveries: u64,
+}
+
+impl Machine {
+    /// Reports the end of a delivery without an error. The hold must still exist.
+    pub(in super::super) fn record_attempt(&mut self, id: JobId, outcome: AttemptOutcome) {
+        self.record_response(id, outcome, "", None);
+    }
+
+    /// As [`Self::record_attempt`], with what the worker reported.
+    pub(super) fn record_response(
+        &mut self,
+        id: JobId,
+        outcome: AttemptOutcome,
+        error: &str,
+        http_status: Option<u16>,
+    ) {
+        let Some(tube) = self.queue_of(id) else {
+            return;
+        };
+        let Some((reservation, job)) = self.reservations.get(&id).zip(self.jobs.get(id)) else {
+            return;
+        };
+        let started = match (reservation.reserved_at, self.reservation_length(id)) {
+            // A reservation that `touch` has taken over has no start, so the latest `touch` stands in for it.
+            (Timestamp(0), Some(length)) if self.at_level_4() => {
+                reservation.deadline.before_ms(length.as_ms())
+            }
+            (since, _) => since,
+        };
+        let (number, at) = (job.reserves, self.meta.now);
+        if outcome == AttemptOutcome::Interrupted {
+            self.report.excused_deliveries = self.report.excused_deliveries.saturating_add(1);
+        }
+        let has_run = matches!(
+            outcome,
+            AttemptOutcome::Done
+                | AttemptOutcome::Failed
+                | AttemptOutcome::Rejected
+                | AttemptOutcome::Buried
+                | AttemptOutcome::TimedOut
+        );
+        // A hold from before feature level 2 has no start.
+        if has_run && started.0 > 0 {
+            self.report_timing(tube, TimingKind::Run, at.ms_since(started));
+        }
+        if self.keeps_history(tube) {
+            let attempt = Attempt {
+                number,
+                started,
+                worker: self.worker_of(id).cloned(),
+                outcome,
+                error: error.to_owned(),
+                http_status,
+            };
+            let record = HistoryRecord {
+                job: id,
+                at,
+                attempt: Some(attempt),
+                exit: None,
+            };
+            self.report.records.push((tube, record));
+        }
+    }
+
+    /// Reports that a message is about to leave its queue.
+    pub(super) fn record_exit(&mut self, id: JobId, reason: ExitReason) {
+        let Some(tube) = self.queue_of(id).filter(|tube| self.keeps_history(*tube)) else {
+            return;
+        };
+        let Some(message) = self.message(id) else {
+            return;
+        };
+        let job = self.jobs.get(id).filter(|_| self.at_level_4());
+        let exit = Some(MessageExit {
+            reason,
+            created: message.created,
+            priority: message.priority,
+            ttr: job.map(|job| job.ttr).unwrap_or_default(),
+            attempts: message.attempt,
+            failures: message.failures,
+            error: message.error,
+            key: message.key,
+            labels: message.labels,
+            body_bytes: message.body_bytes,
+            trailer_bytes: message.trailer_bytes,
+            keeps_body: false,
+        });
+        match self.report.records.last_mut() {
+            // Most messages are acknowledged at once, and then need only one record.
+            Some((last_tube, last))
+                if *last_tube == tube && last.job == id && last.exit.is_none() =>
+            {
+                last.exit = exit;
+            }
+            _ => {
+                let record = HistoryRecord {
+                    job: id,
+                    at: self.meta.now,
+                    attempt: None,
+                    exit,
+                };
+                self.report.records.push((tube, record));
+            }
+        }
+    }
+
+    /// Reports how long a message waited, if the delivery that has just begun is its first.
+    pub(super) fn record_wait_time(&mut self, id: JobId, tube: TubeId) {
+        if self.jobs.get(id).is_some_and(|job| job.reserves == 1)
+            && let Some(due) = self.retention_start(id)
+        {
+            self.report_timing(tube, TimingKind::Wait, self.meta.now.ms_since(due));
+        }
+    }
+
+    fn report_timing(&mut self, tube: TubeId, kind: TimingKind, ms: u64) {
+        self.report.timings.push(Timing { tube, kind, ms });
+    }
+}

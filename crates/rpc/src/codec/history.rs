@@ -1,0 +1,255 @@
+//! Message history as keys and values of an ordered map (docs/adr/0019).
+//!
+//! ```text
+//! segment  0               !job  !position   the record, with the body
+//! segment  1  term hash    !job  !position   empty; one for the key and each label of an exit
+//! ```
+//!
+//! Numbers are big-endian. The inverted ones make a forward scan return the newest messages first.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use prost::Message as _;
+use trellis_queue::{
+    TubeId,
+    managed::{
+        Attempt, AttemptOutcome, ExitReason, HistoryRecord, HistorySegment, HistorySegmentRow,
+        MessageExit, SegmentRecord,
+    },
+};
+use trellis_types::{JobId, Priority, Seconds, Timestamp};
+
+use super::{
+    RowError,
+    managed::{decode_labels, decode_tube_name, encode_labels, encode_tube_name},
+    worker,
+};
+use crate::pb::{self, history_record::Reason};
+
+/// The place of a record within its segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordId {
+    /// The message.
+    pub job: JobId,
+    /// See [`FiledRecord::position`].
+    pub position: u64,
+}
+
+impl RecordId {
+    /// Sorts before all records.
+    pub const FIRST: Self = Self::first_of(JobId(u64::MAX));
+
+    /// Sorts before all records of a message.
+    pub const fn first_of(job: JobId) -> Self {
+        Self {
+            job,
+            position: u64::MAX,
+        }
+    }
+
+    /// The ID with which the key of a record or of an index entry ends.
+    pub fn from_key(key: &[u8]) -> Option<Self> {
+        let (rest, position) = key.split_last_chunk()?;
+        Some(Self {
+            job: JobId(!u64::from_be_bytes(*rest.last_chunk()?)),
+            position: !u64::from_be_bytes(*position),
+        })
+    }
+}
+
+/// What an index entry stands for. Terms can collide, so a reader must check the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IndexTerm(u32);
+
+impl IndexTerm {
+    /// A message key.
+    pub fn key(key: &str) -> Self {
+        Self(crc32c::crc32c(key.as_bytes()))
+    }
+
+    /// A label.
+    pub fn label(name: &str, value: &str) -> Self {
+        let prefix = crc32c::crc32c_append(crc32c::crc32c(name.as_bytes()), &[0]);
+        Self(crc32c::crc32c_append(prefix, value.as_bytes()))
+    }
+}
+
+/// The key of a record or, with a term, of an index entry.
+pub fn key(segment: u64, term: Option<IndexTerm>, id: RecordId) -> Vec<u8> {
+    let mut key = Vec::with_capacity(29);
+    key.extend(segment.to_be_bytes());
+    key.push(term.is_some().into());
+    key.extend(term.into_iter().flat_map(|term| term.0.to_be_bytes()));
+    key.extend((!id.job.0).to_be_bytes());
+    key.extend((!id.position).to_be_bytes());
+    key
+}
+
+/// All keys of a segment.
+pub fn segment_key_range(segment: u64) -> Range<Vec<u8>> {
+    segment.to_be_bytes().to_vec()..(segment + 1).to_be_bytes().to_vec()
+}
+
+/// Passes the keys and values of a record to `put`. `body` is empty unless the record keeps one.
+pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, Vec<u8>)) {
+    let record = &stored.record;
+    let id = RecordId {
+        job: record.job,
+        position: stored.position,
+    };
+    let value = pb::HistoryRecord {
+        at: record.at.0,
+        attempt: record.attempt.as_ref().map(encode_attempt),
+        exit: record.exit.as_ref().map(encode_exit),
+        body,
+    };
+    put(key(stored.segment, None, id), value.encode_to_vec());
+    if let Some(exit) = &record.exit {
+        let labels = exit.labels.iter();
+        let labels = labels.map(|(name, value)| IndexTerm::label(name, value));
+        for term in labels.chain(exit.key.as_deref().map(IndexTerm::key)) {
+            put(key(stored.segment, Some(term), id), Vec::new());
+        }
+    }
+}
+
+/// Returns a record and its body, which is empty unless it was kept.
+///
+/// # Errors
+///
+/// The value is damaged.
+pub fn decode(job: JobId, value: &[u8]) -> Result<(HistoryRecord, Bytes), RowError> {
+    let invalid = || RowError(format!("a history record of message {job} is damaged"));
+    let value = pb::HistoryRecord::decode(value).map_err(|_| invalid())?;
+    let attempt = value
+        .attempt
+        .map(|encoded| decode_attempt(encoded).ok_or_else(invalid));
+    let exit = value
+        .exit
+        .map(|encoded| decode_exit(encoded).ok_or_else(invalid));
+    let record = HistoryRecord {
+        job,
+        at: Timestamp(value.at),
+        attempt: attempt.transpose()?,
+        exit: exit.transpose()?,
+    };
+    Ok((record, value.body))
+}
+
+fn encode_attempt(attempt: &Attempt) -> pb::history_record::Attempt {
+    pb::history_record::Attempt {
+        number: attempt.number,
+        started: attempt.started.0,
+        worker: attempt.worker.as_deref().map(worker::encode),
+        outcome: attempt.outcome as u32,
+        error: attempt.error.clone(),
+        http_status: attempt.http_status.map(u32::from),
+    }
+}
+
+fn decode_attempt(attempt: pb::history_record::Attempt) -> Option<Attempt> {
+    let outcomes = [
+        AttemptOutcome::Done,
+        AttemptOutcome::Failed,
+        AttemptOutcome::Rejected,
+        AttemptOutcome::Released,
+        AttemptOutcome::Buried,
+        AttemptOutcome::TimedOut,
+        AttemptOutcome::Disconnected,
+        AttemptOutcome::Interrupted,
+        AttemptOutcome::Undelivered,
+        AttemptOutcome::Cancelled,
+    ];
+    Some(Attempt {
+        number: attempt.number,
+        started: Timestamp(attempt.started),
+        worker: attempt.worker.and_then(worker::decode),
+        outcome: outcomes
+            .into_iter()
+            .find(|value| *value as u32 == attempt.outcome)?,
+        error: attempt.error,
+        http_status: attempt.http_status.and_then(|value| value.try_into().ok()),
+    })
+}
+
+fn encode_exit(exit: &MessageExit) -> pb::history_record::MessageExit {
+    let (reason, moved_to) = match &exit.reason {
+        ExitReason::Done => (Reason::Done, Bytes::new()),
+        ExitReason::Dropped => (Reason::Dropped, Bytes::new()),
+        ExitReason::Expired => (Reason::Expired, Bytes::new()),
+        ExitReason::Deleted => (Reason::Deleted, Bytes::new()),
+        ExitReason::Moved(target) => (Reason::Moved, encode_tube_name(target)),
+    };
+    pb::history_record::MessageExit {
+        reason: reason.into(),
+        moved_to,
+        created: exit.created.0,
+        priority: exit.priority.0,
+        ttr: exit.ttr.0,
+        attempts: exit.attempts,
+        failures: exit.failures,
+        error: exit.error.clone(),
+        key: exit.key.clone(),
+        labels: encode_labels(&exit.labels),
+        body_bytes: exit.body_bytes,
+        trailer_bytes: exit.trailer_bytes,
+        keeps_body: exit.keeps_body,
+    }
+}
+
+fn decode_exit(exit: pb::history_record::MessageExit) -> Option<MessageExit> {
+    Some(MessageExit {
+        reason: match exit.reason.try_into().ok()? {
+            Reason::Done => ExitReason::Done,
+            Reason::Dropped => ExitReason::Dropped,
+            Reason::Expired => ExitReason::Expired,
+            Reason::Deleted => ExitReason::Deleted,
+            Reason::Moved => ExitReason::Moved(decode_tube_name(&exit.moved_to)?),
+        },
+        created: Timestamp(exit.created),
+        priority: Priority(exit.priority),
+        ttr: Seconds(exit.ttr),
+        attempts: exit.attempts,
+        failures: exit.failures,
+        error: exit.error,
+        key: exit.key,
+        labels: decode_labels(exit.labels),
+        body_bytes: exit.body_bytes,
+        trailer_bytes: exit.trailer_bytes,
+        keeps_body: exit.keeps_body,
+    })
+}
+
+impl From<&HistorySegmentRow> for pb::HistorySegmentRow {
+    fn from(row: &HistorySegmentRow) -> Self {
+        let segment = row.segment;
+        Self {
+            tube: row.tube.0,
+            number: row.number,
+            first_at: segment.first_at.0,
+            last_at: segment.last_at.0,
+            lowest_job: segment.lowest_job,
+            highest_job: segment.highest_job,
+            records: segment.records,
+            bytes: segment.bytes,
+            hash: segment.hash,
+        }
+    }
+}
+
+pub(super) fn decode_segment_row(row: &pb::HistorySegmentRow) -> HistorySegmentRow {
+    HistorySegmentRow {
+        tube: TubeId(row.tube),
+        number: row.number,
+        segment: HistorySegment {
+            first_at: Timestamp(row.first_at),
+            last_at: Timestamp(row.last_at),
+            lowest_job: row.lowest_job,
+            highest_job: row.highest_job,
+            records: row.records,
+            bytes: row.bytes,
+            hash: row.hash,
+        },
+    }
+}

@@ -1,0 +1,192 @@
+use bytes::Bytes;
+use prost::Message;
+use trellis_queue::{LeaderCommand, Setting};
+use trellis_types::{Epoch, GroupId, IncarnationId, NodeId, Timestamp, TubeName};
+
+use super::{FrameError, decode_routing_table};
+use crate::pb::{self, leader_command::Command, setting::Value};
+
+/// The bytes of one command of the leader.
+pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
+    let command = match command {
+        LeaderCommand::OpenIncarnation(incarnation) => {
+            Command::OpenIncarnation((*incarnation).into())
+        }
+        LeaderCommand::SuspendIncarnation(incarnation) => {
+            Command::SuspendIncarnation((*incarnation).into())
+        }
+        LeaderCommand::ResumeIncarnation(incarnation) => {
+            Command::ResumeIncarnation((*incarnation).into())
+        }
+        LeaderCommand::ExpireIncarnation(incarnation) => {
+            Command::ExpireIncarnation((*incarnation).into())
+        }
+        LeaderCommand::Tick => Command::Tick(pb::Tick {}),
+        LeaderCommand::RecordFault => Command::RecordFault(pb::RecordFault {}),
+        LeaderCommand::RecordQueueFault(queue) => {
+            Command::RecordQueueFault(Bytes::copy_from_slice(queue.as_str().as_bytes()))
+        }
+        LeaderCommand::SkipIds(count) => Command::SkipIds(*count),
+        LeaderCommand::ConfirmHealth(through) => Command::ConfirmHealth(through.0),
+        LeaderCommand::Set(setting) => {
+            let value = match *setting {
+                Setting::PutsRefused(refused) => Value::PutsRefused(refused),
+                Setting::JobsMax(max) => Value::JobsMax(max),
+                Setting::JobBytesMax(max) => Value::JobBytesMax(max),
+                Setting::TubesMax(max) => Value::TubesMax(max),
+                Setting::WatchNamesMax(max) => Value::WatchNamesMax(max),
+                Setting::HistoryBytesMax(max) => Value::HistoryBytesMax(max),
+                Setting::HistoryClusterId(cluster) => Value::HistoryClusterId(cluster),
+                Setting::FeatureLevel(level) => Value::FeatureLevel(level),
+            };
+            Command::Set(pb::Setting { value: Some(value) })
+        }
+        LeaderCommand::RetireNode(node) => Command::RetireNode(node.0),
+        LeaderCommand::RevokeReservations { incarnation, after } => {
+            Command::RevokeReservations(pb::RevokeReservations {
+                incarnation: Some((*incarnation).into()),
+                after: after.0,
+            })
+        }
+        LeaderCommand::OrphanReservations { incarnation, until } => {
+            Command::OrphanReservations(pb::OrphanReservations {
+                incarnation: Some((*incarnation).into()),
+                until: until.0,
+            })
+        }
+        LeaderCommand::JoinGroups(group) => Command::JoinGroups(group.0.into()),
+        LeaderCommand::SetRouting(table) => Command::SetRouting((&**table).into()),
+    };
+    pb::LeaderCommand {
+        command: Some(command),
+    }
+    .encode_to_vec()
+    .into()
+}
+
+/// The command of the leader that `raw` is.
+///
+/// # Errors
+///
+/// [`BadFrame::Undecodable`] if it is none that this binary knows.
+pub fn decode_leader_command(raw: &Bytes) -> Result<LeaderCommand, FrameError> {
+    let unknown = || FrameError::Undecodable("unknown leader command".into());
+    let decoded = pb::LeaderCommand::decode(raw.clone())
+        .map_err(|error| FrameError::Undecodable(error.to_string()))?;
+    Ok(match decoded.command.ok_or_else(unknown)? {
+        Command::OpenIncarnation(incarnation) => LeaderCommand::OpenIncarnation(incarnation.into()),
+        Command::SuspendIncarnation(incarnation) => {
+            LeaderCommand::SuspendIncarnation(incarnation.into())
+        }
+        Command::ResumeIncarnation(incarnation) => {
+            LeaderCommand::ResumeIncarnation(incarnation.into())
+        }
+        Command::ExpireIncarnation(incarnation) => {
+            LeaderCommand::ExpireIncarnation(incarnation.into())
+        }
+        Command::Tick(_) => LeaderCommand::Tick,
+        Command::RecordFault(_) => LeaderCommand::RecordFault,
+        Command::RecordQueueFault(queue) => {
+            LeaderCommand::RecordQueueFault(TubeName::parse(&queue).map_err(|_| unknown())?)
+        }
+        Command::SkipIds(count) => LeaderCommand::SkipIds(count),
+        Command::ConfirmHealth(through) => LeaderCommand::ConfirmHealth(Timestamp(through)),
+        Command::Set(setting) => LeaderCommand::Set(match setting.value.ok_or_else(unknown)? {
+            Value::PutsRefused(refused) => Setting::PutsRefused(refused),
+            Value::JobsMax(max) => Setting::JobsMax(max),
+            Value::JobBytesMax(max) => Setting::JobBytesMax(max),
+            Value::TubesMax(max) => Setting::TubesMax(max),
+            Value::WatchNamesMax(max) => Setting::WatchNamesMax(max),
+            Value::HistoryBytesMax(max) => Setting::HistoryBytesMax(max),
+            Value::HistoryClusterId(cluster) => Setting::HistoryClusterId(cluster),
+            Value::FeatureLevel(level) => Setting::FeatureLevel(level),
+        }),
+        Command::RetireNode(node) => LeaderCommand::RetireNode(NodeId(node)),
+        Command::RevokeReservations(revoke) => LeaderCommand::RevokeReservations {
+            incarnation: revoke.incarnation.ok_or_else(unknown)?.into(),
+            after: Timestamp(revoke.after),
+        },
+        Command::OrphanReservations(orphan) => LeaderCommand::OrphanReservations {
+            incarnation: orphan.incarnation.ok_or_else(unknown)?.into(),
+            until: Timestamp(orphan.until),
+        },
+        Command::JoinGroups(group) => {
+            LeaderCommand::JoinGroups(GroupId(u16::try_from(group).map_err(|_| unknown())?))
+        }
+        Command::SetRouting(table) => {
+            LeaderCommand::SetRouting(Box::new(decode_routing_table(table).ok_or_else(unknown)?))
+        }
+    })
+}
+
+impl From<IncarnationId> for pb::IncarnationId {
+    fn from(incarnation: IncarnationId) -> Self {
+        Self {
+            node: incarnation.node.0,
+            epoch: incarnation.epoch.0,
+        }
+    }
+}
+
+impl From<pb::IncarnationId> for IncarnationId {
+    fn from(incarnation: pb::IncarnationId) -> Self {
+        Self {
+            node: NodeId(incarnation.node),
+            epoch: Epoch(incarnation.epoch),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::routing::tests::sample_table;
+
+    #[test]
+    fn every_leader_command_round_trips() {
+        let incarnation = IncarnationId {
+            node: NodeId(u64::MAX),
+            epoch: Epoch(4),
+        };
+        for command in [
+            LeaderCommand::OpenIncarnation(incarnation),
+            LeaderCommand::SuspendIncarnation(incarnation),
+            LeaderCommand::ResumeIncarnation(incarnation),
+            LeaderCommand::ExpireIncarnation(incarnation),
+            LeaderCommand::Tick,
+            LeaderCommand::Set(Setting::PutsRefused(false)),
+            LeaderCommand::Set(Setting::PutsRefused(true)),
+            LeaderCommand::Set(Setting::JobsMax(0)),
+            LeaderCommand::Set(Setting::JobBytesMax(u64::MAX)),
+            LeaderCommand::Set(Setting::TubesMax(3)),
+            LeaderCommand::Set(Setting::WatchNamesMax(5)),
+            LeaderCommand::Set(Setting::FeatureLevel(1)),
+            LeaderCommand::RecordFault,
+            LeaderCommand::RecordQueueFault(TubeName::default_tube()),
+            LeaderCommand::SkipIds(9),
+            LeaderCommand::OrphanReservations {
+                incarnation,
+                until: Timestamp(8),
+            },
+            LeaderCommand::ConfirmHealth(Timestamp(7)),
+            LeaderCommand::RetireNode(NodeId(0)),
+            LeaderCommand::RevokeReservations {
+                incarnation,
+                after: Timestamp(6),
+            },
+            LeaderCommand::JoinGroups(GroupId(511)),
+            LeaderCommand::SetRouting(Box::new(sample_table())),
+        ] {
+            assert_eq!(
+                decode_leader_command(&encode_leader_command(&command)),
+                Ok(command)
+            );
+        }
+    }
+
+    #[test]
+    fn an_unknown_leader_command_is_rejected() {
+        assert!(decode_leader_command(&Bytes::new()).is_err());
+        assert!(decode_leader_command(&Bytes::from_static(&[0xff, 0xff])).is_err());
+    }
+}

@@ -1,0 +1,384 @@
+use trellis_queue::managed::{
+    BulkCommand, BulkOperation, Cutoff, Dedup, Disposition, DropQueue, IdempotencyKey,
+    ImportedDeadLetter, ImportedState, Message, Phase, PullCommand, Purge, ReplaceDocument,
+    SendCommand, SetQueue, SettleCommand, Settlement, WebhookResponse,
+};
+use trellis_types::{JobId, Priority, Seconds};
+
+use super::{
+    decode_dedup_mode, decode_document_kind, decode_hash, decode_labels, decode_policy,
+    decode_position, decode_tube_name, encode_dedup_mode, encode_document_kind, encode_hash,
+    encode_labels, encode_position, encode_tube_name,
+    row::{decode_reason, encode_reason},
+};
+use crate::{codec::worker, pb};
+
+impl From<&SetQueue> for pb::SetQueue {
+    fn from(set: &SetQueue) -> Self {
+        Self {
+            tube: encode_tube_name(&set.tube),
+            version: set.version,
+            policy: Some((&set.policy).into()),
+            salt: set.salt,
+            annotations: set.annotations.clone(),
+        }
+    }
+}
+
+pub(in super::super) fn decode_set_queue(set: pb::SetQueue) -> Option<SetQueue> {
+    Some(SetQueue {
+        tube: decode_tube_name(&set.tube)?,
+        version: set.version,
+        policy: decode_policy(set.policy?)?,
+        salt: set.salt,
+        annotations: set.annotations,
+    })
+}
+
+impl From<&DropQueue> for pb::DropQueue {
+    fn from(drop: &DropQueue) -> Self {
+        Self {
+            tube: encode_tube_name(&drop.tube),
+            version: drop.version,
+            purge: drop
+                .purge
+                .map(|Purge { arrivals }| pb::drop_queue::Purge { arrivals }),
+        }
+    }
+}
+
+pub(in super::super) fn decode_drop_queue(drop: pb::DropQueue) -> Option<DropQueue> {
+    Some(DropQueue {
+        tube: decode_tube_name(&drop.tube)?,
+        version: drop.version,
+        purge: drop
+            .purge
+            .map(|pb::drop_queue::Purge { arrivals }| Purge { arrivals }),
+    })
+}
+
+impl From<IdempotencyKey> for pb::IdempotencyKey {
+    fn from(key: IdempotencyKey) -> Self {
+        Self {
+            hash: Some(encode_hash(key.hash)),
+            scoped_hash: key.scoped_hash.map(encode_hash),
+            fingerprint: key.fingerprint,
+        }
+    }
+}
+
+fn decode_idempotency_key(key: Option<pb::IdempotencyKey>) -> Option<IdempotencyKey> {
+    let key = key?;
+    Some(IdempotencyKey {
+        hash: decode_hash(&key.hash.unwrap_or_default()),
+        scoped_hash: key.scoped_hash.as_ref().map(decode_hash),
+        fingerprint: key.fingerprint,
+    })
+}
+
+impl From<&SendCommand> for pb::SendCommand {
+    fn from(send: &SendCommand) -> Self {
+        Self {
+            tube: encode_tube_name(&send.tube),
+            idempotency_key: send.idempotency_key.map(Into::into),
+            messages: send.messages.iter().map(encode_message).collect(),
+        }
+    }
+}
+
+fn encode_message(message: &Message) -> pb::send_command::NewMessage {
+    pb::send_command::NewMessage {
+        body: message.body.clone(),
+        priority: message.priority.0,
+        delay_ms: message.delay_ms,
+        trailer_bytes: message.trailer_bytes,
+        keeps_key_order: message.keeps_key_order,
+        ttr: message.ttr.map(|ttr| ttr.0),
+        position: encode_position(message.position).into(),
+        key: message.key.clone(),
+        labels: encode_labels(&message.labels),
+        imported: message.imported.as_deref().map(Into::into),
+        dedup: message.dedup.map(|dedup| pb::send_command::Dedup {
+            hash: Some(encode_hash(dedup.hash)),
+            mode: encode_dedup_mode(dedup.mode).into(),
+            window_ms: dedup.window_ms,
+        }),
+    }
+}
+
+pub(in super::super) fn decode_send(send: pb::SendCommand) -> Option<SendCommand> {
+    let message = |message: pb::send_command::NewMessage| {
+        Some(Message {
+            body: message.body,
+            priority: Priority(message.priority),
+            delay_ms: message.delay_ms,
+            trailer_bytes: message.trailer_bytes,
+            keeps_key_order: message.keeps_key_order,
+            ttr: message.ttr.map(Seconds),
+            position: decode_position(message.position)?,
+            key: message.key,
+            labels: decode_labels(message.labels),
+            imported: match message.imported {
+                None => None,
+                Some(state) => Some(Box::new(decode_imported(state)?)),
+            },
+            dedup: match message.dedup {
+                None => None,
+                Some(dedup) => Some(Dedup {
+                    hash: decode_hash(&dedup.hash.unwrap_or_default()),
+                    mode: decode_dedup_mode(dedup.mode)?,
+                    window_ms: dedup.window_ms,
+                }),
+            },
+        })
+    };
+    // Collecting into an `Option` loses the length, and these elements are expensive to move.
+    let mut messages = Vec::with_capacity(send.messages.len());
+    for encoded in send.messages {
+        messages.push(message(encoded)?);
+    }
+    Some(SendCommand {
+        tube: decode_tube_name(&send.tube)?,
+        idempotency_key: decode_idempotency_key(send.idempotency_key),
+        messages,
+    })
+}
+
+impl From<&ImportedState> for pb::send_command::ImportedState {
+    fn from(state: &ImportedState) -> Self {
+        Self {
+            failures: state.failures,
+            error: state.error.clone(),
+            attempts: state.attempts,
+            buried: state.buried,
+            timeout: state.timeout.map(|timeout| timeout.0),
+            dead_letter: state.dead_letter.as_ref().map(|dead_letter| {
+                pb::send_command::ImportedDeadLetter {
+                    queue: encode_tube_name(&dead_letter.queue),
+                    reason: encode_reason(dead_letter.reason).into(),
+                    age_ms: dead_letter.age_ms,
+                    failures: dead_letter.failures,
+                }
+            }),
+        }
+    }
+}
+
+fn decode_imported(state: pb::send_command::ImportedState) -> Option<ImportedState> {
+    Some(ImportedState {
+        failures: state.failures,
+        error: state.error,
+        attempts: state.attempts,
+        buried: state.buried,
+        timeout: state.timeout.map(Seconds),
+        dead_letter: match state.dead_letter {
+            None => None,
+            Some(dead_letter) => Some(ImportedDeadLetter {
+                queue: decode_tube_name(&dead_letter.queue)?,
+                reason: decode_reason(dead_letter.reason)?,
+                age_ms: dead_letter.age_ms,
+                failures: dead_letter.failures,
+            }),
+        },
+    })
+}
+
+impl From<&PullCommand> for pb::PullCommand {
+    fn from(pull: &PullCommand) -> Self {
+        Self {
+            tube: encode_tube_name(&pull.tube),
+            messages_max: pull.messages_max,
+            bytes_max: pull.bytes_max,
+            timeout: pull.timeout.map(|timeout| timeout.0),
+            wait: pull.wait.map(|wait| wait.0),
+            lease: pull.lease,
+            consecutive: pull.consecutive,
+            idempotency_key: pull.idempotency_key.map(Into::into),
+            only_message: pull.only_message.map(|job| job.0),
+            worker: pull.worker.as_deref().map(worker::encode),
+        }
+    }
+}
+
+pub(in super::super) fn decode_pull(pull: pb::PullCommand) -> Option<PullCommand> {
+    Some(PullCommand {
+        tube: decode_tube_name(&pull.tube)?,
+        messages_max: pull.messages_max,
+        bytes_max: pull.bytes_max,
+        timeout: pull.timeout.map(Seconds),
+        wait: pull.wait.map(Seconds),
+        lease: pull.lease,
+        consecutive: pull.consecutive,
+        idempotency_key: decode_idempotency_key(pull.idempotency_key),
+        only_message: pull.only_message.map(JobId),
+        worker: pull.worker.and_then(worker::decode),
+    })
+}
+
+impl From<&SettleCommand> for pb::SettleCommand {
+    fn from(settle: &SettleCommand) -> Self {
+        let item = |item: &Settlement| pb::settle_command::Settlement {
+            job: item.job.0,
+            attempt: item.attempt,
+            disposition: Some(encode_disposition(&item.disposition)),
+            response: item
+                .response
+                .as_ref()
+                .map(|response| pb::settle_command::WebhookResponse {
+                    status: response.status.map(u32::from),
+                    error: response.error.clone(),
+                }),
+        };
+        Self {
+            tube: encode_tube_name(&settle.tube),
+            items: settle.items.iter().map(item).collect(),
+        }
+    }
+}
+
+fn encode_disposition(disposition: &Disposition) -> pb::settle_command::settlement::Disposition {
+    use pb::settle_command::{
+        Ack, Extend, Fail, Reject, Release, settlement::Disposition as Proto,
+    };
+    match disposition {
+        Disposition::Ack => Proto::Ack(Ack {}),
+        Disposition::Fail { delay_ms, error } => Proto::Fail(Fail {
+            delay_ms: *delay_ms,
+            error: error.clone(),
+        }),
+        Disposition::Release {
+            delay_ms,
+            position,
+            priority,
+        } => Proto::Release(Release {
+            delay_ms: *delay_ms,
+            position: encode_position(*position).into(),
+            priority: priority.map(|priority| priority.0),
+        }),
+        Disposition::Extend(timeout) => Proto::Extend(Extend { seconds: timeout.0 }),
+        Disposition::Reject { error } => Proto::Reject(Reject {
+            error: error.clone(),
+        }),
+    }
+}
+
+pub(in super::super) fn decode_settle(settle: pb::SettleCommand) -> Option<SettleCommand> {
+    use pb::settle_command::settlement::Disposition as Proto;
+    let disposition = |disposition: Proto| {
+        Some(match disposition {
+            Proto::Ack(_) => Disposition::Ack,
+            Proto::Fail(fail) => Disposition::Fail {
+                delay_ms: fail.delay_ms,
+                error: fail.error,
+            },
+            Proto::Release(release) => Disposition::Release {
+                delay_ms: release.delay_ms,
+                position: decode_position(release.position)?,
+                priority: release.priority.map(Priority),
+            },
+            Proto::Extend(extend) => Disposition::Extend(Seconds(extend.seconds)),
+            Proto::Reject(dead) => Disposition::Reject { error: dead.error },
+        })
+    };
+    let item = |item: pb::settle_command::Settlement| {
+        Some(Settlement {
+            job: JobId(item.job),
+            attempt: item.attempt,
+            disposition: disposition(item.disposition?)?,
+            response: item.response.map(|response| WebhookResponse {
+                status: response.status.and_then(|status| status.try_into().ok()),
+                error: response.error,
+            }),
+        })
+    };
+    Some(SettleCommand {
+        tube: decode_tube_name(&settle.tube)?,
+        items: settle.items.into_iter().map(item).collect::<Option<_>>()?,
+    })
+}
+
+impl From<&BulkCommand> for pb::BulkCommand {
+    fn from(bulk: &BulkCommand) -> Self {
+        use pb::bulk_command::{
+            Action as Proto, Delete, Move, Phase as ProtoPhase, Redrive, Retry,
+        };
+        let phase = match bulk.phase {
+            None => ProtoPhase::Any,
+            Some(Phase::Ready) => ProtoPhase::Ready,
+            Some(Phase::Delayed) => ProtoPhase::Delayed,
+            Some(Phase::InFlight) => ProtoPhase::InFlight,
+            Some(Phase::Dead) => ProtoPhase::Dead,
+        };
+        Self {
+            tube: encode_tube_name(&bulk.tube),
+            jobs: bulk.jobs.iter().map(|job| job.0).collect(),
+            phase: phase.into(),
+            cutoff_job: bulk.cutoff.next_job,
+            cutoff_sequence: bulk.cutoff.next_sequence,
+            action: Some(match &bulk.action {
+                BulkOperation::Delete { include_in_flight } => Proto::Delete(Delete {
+                    include_in_flight: *include_in_flight,
+                }),
+                BulkOperation::Retry => Proto::Retry(Retry {}),
+                BulkOperation::Redrive => Proto::Redrive(Redrive {}),
+                BulkOperation::Move(target) => Proto::Move(Move {
+                    tube: encode_tube_name(target),
+                }),
+            }),
+        }
+    }
+}
+
+pub(in super::super) fn decode_bulk_command(bulk: pb::BulkCommand) -> Option<BulkCommand> {
+    use pb::bulk_command::{Action as Proto, Phase as ProtoPhase};
+    Some(BulkCommand {
+        tube: decode_tube_name(&bulk.tube)?,
+        jobs: bulk.jobs.into_iter().map(JobId).collect(),
+        phase: match ProtoPhase::try_from(bulk.phase).ok()? {
+            ProtoPhase::Any => None,
+            ProtoPhase::Ready => Some(Phase::Ready),
+            ProtoPhase::Delayed => Some(Phase::Delayed),
+            ProtoPhase::InFlight => Some(Phase::InFlight),
+            ProtoPhase::Dead => Some(Phase::Dead),
+        },
+        cutoff: Cutoff {
+            next_job: bulk.cutoff_job,
+            next_sequence: bulk.cutoff_sequence,
+        },
+        action: match bulk.action? {
+            Proto::Delete(delete) => BulkOperation::Delete {
+                include_in_flight: delete.include_in_flight,
+            },
+            Proto::Retry(_) => BulkOperation::Retry,
+            Proto::Redrive(_) => BulkOperation::Redrive,
+            Proto::Move(target) => BulkOperation::Move(decode_tube_name(&target.tube)?),
+        },
+    })
+}
+
+impl From<&ReplaceDocument> for pb::ReplaceDocument {
+    fn from(replace: &ReplaceDocument) -> Self {
+        Self {
+            kind: encode_document_kind(replace.kind).into(),
+            name: replace.name.clone(),
+            version: replace.version,
+            value: replace.value.clone(),
+            send: replace.send.as_ref().map(Into::into),
+        }
+    }
+}
+
+pub(in super::super) fn decode_replace_document(
+    replace: pb::ReplaceDocument,
+) -> Option<ReplaceDocument> {
+    Some(ReplaceDocument {
+        kind: decode_document_kind(replace.kind)?,
+        name: replace.name,
+        version: replace.version,
+        value: replace.value,
+        send: match replace.send {
+            None => None,
+            Some(message) => Some(decode_send(message)?),
+        },
+    })
+}

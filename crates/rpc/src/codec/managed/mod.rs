@@ -1,0 +1,184 @@
+//! Managed queues as protobuf, and back. What comes back as `None` uses a word that this binary does not
+//! know.
+
+mod command;
+mod row;
+#[cfg(test)]
+mod tests;
+
+use trellis_queue::managed::{
+    DedupMode, DocumentKind, ExhaustedAction, PerKeyPolicy, Policy, QueuePosition, Rate,
+};
+use trellis_types::{Seconds, TubeName};
+
+use crate::pb;
+
+pub(super) use command::{
+    decode_bulk_command, decode_drop_queue, decode_pull, decode_replace_document, decode_send,
+    decode_set_queue, decode_settle,
+};
+pub(super) use row::{
+    decode_attributes_row, decode_counters_row, decode_dedup_row, decode_document_row,
+    decode_message_group_row, decode_pull_options, decode_queue_row, decode_time_series_row,
+};
+
+pub(super) fn decode_tube_name(raw: &[u8]) -> Option<TubeName> {
+    TubeName::parse(raw).ok()
+}
+
+pub(super) fn encode_tube_name(name: &TubeName) -> bytes::Bytes {
+    bytes::Bytes::copy_from_slice(name.as_str().as_bytes())
+}
+
+fn encode_hash(words: [u64; 2]) -> pb::Hash {
+    let [first, second] = words;
+    pb::Hash { first, second }
+}
+
+fn decode_hash(hash: &pb::Hash) -> [u64; 2] {
+    [hash.first, hash.second]
+}
+
+pub(super) fn encode_labels(labels: &[(String, String)]) -> Vec<pb::Label> {
+    let label = |(name, value): &(String, String)| pb::Label {
+        name: name.clone(),
+        value: value.clone(),
+    };
+    labels.iter().map(label).collect()
+}
+
+pub(super) fn decode_labels(labels: Vec<pb::Label>) -> Vec<(String, String)> {
+    let pair = |label: pb::Label| (label.name, label.value);
+    labels.into_iter().map(pair).collect()
+}
+
+fn encode_position(position: QueuePosition) -> pb::QueuePosition {
+    match position {
+        QueuePosition::Default => pb::QueuePosition::Default,
+        QueuePosition::Back => pb::QueuePosition::Back,
+        QueuePosition::Front => pb::QueuePosition::Front,
+    }
+}
+
+fn decode_position(position: i32) -> Option<QueuePosition> {
+    Some(match pb::QueuePosition::try_from(position).ok()? {
+        pb::QueuePosition::Default => QueuePosition::Default,
+        pb::QueuePosition::Back => QueuePosition::Back,
+        pb::QueuePosition::Front => QueuePosition::Front,
+    })
+}
+
+fn encode_dedup_mode(mode: DedupMode) -> pb::DedupMode {
+    match mode {
+        DedupMode::Window => pb::DedupMode::Window,
+        DedupMode::UntilStarted => pb::DedupMode::UntilStarted,
+        DedupMode::UntilDone => pb::DedupMode::UntilDone,
+        DedupMode::FullWindow => pb::DedupMode::FullWindow,
+    }
+}
+
+fn decode_dedup_mode(mode: i32) -> Option<DedupMode> {
+    Some(match pb::DedupMode::try_from(mode).ok()? {
+        pb::DedupMode::Window => DedupMode::Window,
+        pb::DedupMode::UntilStarted => DedupMode::UntilStarted,
+        pb::DedupMode::UntilDone => DedupMode::UntilDone,
+        pb::DedupMode::FullWindow => DedupMode::FullWindow,
+    })
+}
+
+fn encode_document_kind(kind: DocumentKind) -> pb::DocumentKind {
+    match kind {
+        DocumentKind::Token => pb::DocumentKind::Token,
+        DocumentKind::Schedule => pb::DocumentKind::Schedule,
+        DocumentKind::Setting => pb::DocumentKind::Setting,
+        DocumentKind::Pull => pb::DocumentKind::Pull,
+        DocumentKind::Task => pb::DocumentKind::Task,
+    }
+}
+
+fn decode_document_kind(kind: i32) -> Option<DocumentKind> {
+    match pb::DocumentKind::try_from(kind).ok()? {
+        pb::DocumentKind::Token => Some(DocumentKind::Token),
+        pb::DocumentKind::Schedule => Some(DocumentKind::Schedule),
+        pb::DocumentKind::Setting => Some(DocumentKind::Setting),
+        pb::DocumentKind::Pull => Some(DocumentKind::Pull),
+        pb::DocumentKind::Task => Some(DocumentKind::Task),
+        pb::DocumentKind::Unknown => None,
+    }
+}
+
+impl From<&Policy> for pb::Policy {
+    fn from(policy: &Policy) -> Self {
+        use pb::policy::ExhaustedAction as Proto;
+        let exhausted = match policy.exhausted {
+            None => Proto::Unspecified,
+            Some(ExhaustedAction::Bury) => Proto::Bury,
+            Some(ExhaustedAction::Drop) => Proto::Drop,
+        };
+        Self {
+            max_retries: policy.max_retries,
+            retry_delay: policy.retry_delay.0,
+            retry_delay_max: policy.retry_delay_max.0,
+            dead_letter_queue: policy
+                .dead_letter_queue
+                .as_ref()
+                .map(encode_tube_name)
+                .unwrap_or_default(),
+            exhausted: exhausted.into(),
+            processing_timeout: policy.processing_timeout.0,
+            retention: policy.retention.map(|retention| retention.0),
+            messages_max: policy.messages_max,
+            bytes_max: policy.bytes_max,
+            operations_per_day: policy.operations_per_day,
+            concurrency: policy.concurrency,
+            rate: policy.rate.map(|rate| pb::policy::Rate {
+                deliveries: rate.deliveries,
+                per: rate.per.0,
+                burst: rate.burst,
+            }),
+            key_concurrency: policy.per_key.concurrency,
+            key_ordered: policy.per_key.ordered,
+            key_fair: policy.per_key.fair,
+            closed: policy.closed,
+            history: policy.history.map(|age| age.0),
+            history_bytes: policy.history_bytes,
+        }
+    }
+}
+
+fn decode_policy(policy: pb::Policy) -> Option<Policy> {
+    use pb::policy::ExhaustedAction as Proto;
+    Some(Policy {
+        max_retries: policy.max_retries,
+        retry_delay: Seconds(policy.retry_delay),
+        retry_delay_max: Seconds(policy.retry_delay_max),
+        dead_letter_queue: match &*policy.dead_letter_queue {
+            [] => None,
+            raw => Some(decode_tube_name(raw)?),
+        },
+        exhausted: match Proto::try_from(policy.exhausted).ok()? {
+            Proto::Unspecified => None,
+            Proto::Bury => Some(ExhaustedAction::Bury),
+            Proto::Drop => Some(ExhaustedAction::Drop),
+        },
+        processing_timeout: Seconds(policy.processing_timeout),
+        retention: policy.retention.map(Seconds),
+        messages_max: policy.messages_max,
+        bytes_max: policy.bytes_max,
+        operations_per_day: policy.operations_per_day,
+        concurrency: policy.concurrency,
+        rate: policy.rate.map(|rate| Rate {
+            deliveries: rate.deliveries,
+            per: Seconds(rate.per),
+            burst: rate.burst,
+        }),
+        per_key: PerKeyPolicy {
+            concurrency: policy.key_concurrency,
+            ordered: policy.key_ordered,
+            fair: policy.key_fair,
+        },
+        closed: policy.closed,
+        history: policy.history.map(Seconds),
+        history_bytes: policy.history_bytes,
+    })
+}

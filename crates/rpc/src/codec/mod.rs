@@ -1,0 +1,16 @@
+//! Between [`trellis_queue`] and protobuf: batches, the leader's commands, rows.
+
+mod batch;
+pub mod history;
+mod item;
+mod leader;
+mod managed;
+mod routing;
+mod row;
+mod worker;
+
+pub use batch::{BatchBuilder, BatchHeader, FrameError, check_batch, decode_batch, encode_batch};
+pub use item::encode_item;
+pub use leader::{decode_leader_command, encode_leader_command};
+pub use routing::decode_routing_table;
+pub use row::{RowError, append_row, decode_row, encode_row};

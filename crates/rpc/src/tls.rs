@@ -1,0 +1,194 @@
+use std::{collections::BTreeMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
+
+use futures::{FutureExt, StreamExt, future::BoxFuture};
+use parking_lot::Mutex;
+use tokio::{
+    net::TcpStream,
+    sync::{Semaphore, mpsc},
+    time::timeout,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use trellis_tls::{HandshakeError, PeerTls, RateLimitedLog, TlsMode, starts_with_tls};
+
+use crate::{Incoming, Network, PeerStream, TcpNetwork};
+
+/// How long a greeting may take, once there is a connection: on a busy machine both sides wait for a processor.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Greetings under way at once: more than all connections that the members of a large cluster have.
+const HANDSHAKES_MAX: usize = 64;
+
+/// TLS between nodes, above TCP. Clones are the same.
+#[derive(Clone)]
+pub struct TlsNetwork(Arc<Inner>);
+
+struct Inner {
+    tcp: TcpNetwork,
+    tls: PeerTls,
+    /// Whether there is anything without it.
+    required: bool,
+    fallback_reasons: Mutex<BTreeMap<String, String>>,
+    outgoing_log: RateLimitedLog,
+    /// Separate, because the frequent retries of outgoing connections would hide the rarer refusals.
+    incoming_log: RateLimitedLog,
+}
+
+/// How connections between nodes are protected, as one node finds it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlsStatus {
+    /// Of this node.
+    pub mode: TlsMode,
+    /// Why connections to these addresses have no TLS, though whoever is there knows it.
+    pub fallback_reasons: BTreeMap<String, String>,
+}
+
+impl TlsNetwork {
+    /// With `tls`; unless it is `required`, those who know no TLS, or refuse a certificate, are spoken to without.
+    pub fn new(tcp: TcpNetwork, tls: PeerTls, required: bool) -> Self {
+        Self(Arc::new(Inner {
+            tcp,
+            tls,
+            required,
+            fallback_reasons: Mutex::default(),
+            outgoing_log: RateLimitedLog::new("peer connections are not using TLS"),
+            incoming_log: RateLimitedLog::new("refusing peer connections"),
+        }))
+    }
+}
+
+impl Network for TlsNetwork {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<PeerStream>> {
+        let (this, address) = (self.clone(), address.to_owned());
+        async move {
+            let host = address
+                .rsplit_once(':')
+                .map_or(address.as_str(), |(host, _)| host);
+            let stream = this.0.tcp.connect_tcp(&address).await?;
+            let handshake = timeout(HANDSHAKE_TIMEOUT, this.0.tls.connect(host, stream)).await;
+            let error = match handshake {
+                Ok(Ok(stream)) => {
+                    this.0.fallback_reasons.lock().remove(&address);
+                    return Ok(PeerStream::new(stream));
+                }
+                Ok(Err(error)) => error,
+                // Whoever says nothing would say nothing without it either.
+                Err(_) => return Err(io::ErrorKind::TimedOut.into()),
+            };
+            if this.0.required {
+                this.0
+                    .outgoing_log
+                    .record(&format_args!("{address}: {error}"));
+                return Err(io::Error::new(
+                    io::ErrorKind::PermissionDenied,
+                    format!("cannot establish TLS: {error}"),
+                ));
+            }
+            // A member that has none yet is no trouble: its own word says so.
+            if !error.peer_is_plaintext {
+                this.0
+                    .outgoing_log
+                    .record(&format_args!("{address}: {error}; continuing without TLS"));
+                this.0
+                    .fallback_reasons
+                    .lock()
+                    .insert(address.clone(), error.reason);
+            }
+            this.0.tcp.connect(&address).await
+        }
+        .boxed()
+    }
+
+    fn probe(&self, address: &str) -> BoxFuture<'static, io::Result<()>> {
+        self.0.tcp.probe(address)
+    }
+
+    fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>> {
+        let this = self.clone();
+        async move {
+            let mut connections = this.0.tcp.listen_tcp(address).await?;
+            let (sender, incoming) = mpsc::channel(HANDSHAKES_MAX);
+            tokio::spawn(async move {
+                let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+                loop {
+                    let accepted = tokio::select! {
+                        accepted = connections.next() => accepted,
+                        () = sender.closed() => return,
+                    };
+                    let stream = match accepted {
+                        Some(Ok(stream)) => stream,
+                        Some(Err(error)) => {
+                            if sender.send(Err(error)).await.is_err() {
+                                return;
+                            }
+                            continue;
+                        }
+                        None => return,
+                    };
+                    // Fails only if it is closed, which nobody does.
+                    let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
+                        return;
+                    };
+                    let (this, sender) = (this.clone(), sender.clone());
+                    tokio::spawn(async move {
+                        let stream = timeout(HANDSHAKE_TIMEOUT, this.accept(stream)).await;
+                        if let Ok(Some(stream)) = stream {
+                            // The port may be closed meanwhile.
+                            let _ = sender.send(Ok(stream)).await;
+                        }
+                        drop(permit);
+                    });
+                }
+            });
+            Ok(ReceiverStream::new(incoming).boxed())
+        }
+        .boxed()
+    }
+
+    fn tls_status(&self) -> TlsStatus {
+        TlsStatus {
+            mode: if self.0.required {
+                TlsMode::Required
+            } else {
+                TlsMode::Both
+            },
+            fallback_reasons: self.0.fallback_reasons.lock().clone(),
+        }
+    }
+}
+
+impl TlsNetwork {
+    /// What becomes of somebody who has connected; `None` if that is nothing.
+    async fn accept(&self, stream: TcpStream) -> Option<PeerStream> {
+        let from = stream.peer_addr().ok()?.ip();
+        let log_refusal = |reason: &dyn fmt::Display| {
+            self.0
+                .incoming_log
+                .record(&format_args!("{from}: {reason}"))
+        };
+        // Gone without a word: somebody looks whether a process listens.
+        match starts_with_tls(&stream).await.ok()?? {
+            true => match self.0.tls.accept(stream).await {
+                Ok(stream) => Some(PeerStream::new(stream)),
+                Err(HandshakeError { reason, .. }) => {
+                    log_refusal(&reason);
+                    None
+                }
+            },
+            false if self.0.required => {
+                log_refusal(
+                    &"the peer connected without TLS, but peer_tls is \"required\" on this node",
+                );
+                None
+            }
+            false => Some(PeerStream::new(stream)),
+        }
+    }
+}
+
+impl fmt::Debug for TlsNetwork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TlsNetwork")
+            .field("required", &self.0.required)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,294 @@
+//! The data folder itself: who may use it, which format lies in it, and how a small file is
+//! replaced so that a power cut leaves the old or the new one.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use trellis_queue::FEATURE_LEVEL;
+
+use crate::OpenError;
+
+/// The format of a new folder, and the oldest that is read. 1 had the log in RocksDB.
+const FORMAT_MIN: u32 = 2;
+
+/// The newest format that is read.
+const FORMAT_MAX: u32 = format_for_level(FEATURE_LEVEL);
+
+/// The format is the feature level of the state in it, plus one. So an older binary refuses a folder
+/// whose rows it would misread, and until the level rises it may have the folder back.
+const fn format_for_level(level: u32) -> u32 {
+    let format = level + 1;
+    if format > FORMAT_MIN {
+        format
+    } else {
+        FORMAT_MIN
+    }
+}
+
+/// The format of a folder that is in use.
+#[derive(Debug)]
+pub(crate) struct FormatFile {
+    dir: PathBuf,
+    number: AtomicU32,
+}
+
+impl FormatFile {
+    /// To be called before a state of that feature level is taken in: raises the number, synced, if
+    /// need be. Costs nothing else.
+    pub(crate) fn raise_for_level(&self, level: u32) -> io::Result<()> {
+        let required = format_for_level(level);
+        if required > self.number.load(Ordering::Relaxed) {
+            write_format(&self.dir, required)?;
+            self.number.store(required, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}
+
+/// Says that a state of that feature level lies in the folder, with all that belongs to it.
+pub(crate) fn mark_complete(dir: &Path, level: u32) -> io::Result<()> {
+    write_format(dir, format_for_level(level))
+}
+
+fn write_format(dir: &Path, number: u32) -> io::Result<()> {
+    replace_file(
+        &dir.join("FORMAT"),
+        format!("trellis {number}\n").as_bytes(),
+    )
+}
+
+/// All that Trellis puts into a data folder, and what a file system does.
+pub(crate) const EXPECTED_NAMES: [&str; 11] = [
+    "FORMAT",
+    RESTORE_MARKER,
+    "LOCK",
+    "log",
+    "state",
+    "snapshots",
+    "members",
+    "pid",
+    "quarantine",
+    "evidence",
+    "lost+found",
+];
+
+/// Is there while a backup is unpacked into the folder. What is beside it counts only once there is a
+/// `FORMAT`, too: then the backup was unpacked whole.
+pub(crate) const RESTORE_MARKER: &str = "restoring";
+
+/// Refuses a folder into which half a backup was unpacked; the node would begin without its jobs.
+fn reject_incomplete_restore(dir: &Path) -> Result<(), OpenError> {
+    let dir = dir.to_owned();
+    if !dir.join(RESTORE_MARKER).exists() {
+        return Ok(());
+    }
+    if !dir.join("FORMAT").exists() {
+        return Err(OpenError::IncompleteRestore { dir });
+    }
+    fs::remove_file(dir.join(RESTORE_MARKER)).map_err(|source| OpenError::Io {
+        action: "cannot clear the data directory",
+        dir,
+        source,
+    })
+}
+
+/// Held as long as the folder is in use; the kernel lets go of it when the process ends, however.
+pub(crate) struct DirLock {
+    _file: File,
+}
+
+/// Makes the folder if need be and locks it.
+pub(crate) fn create_and_lock(dir: &Path) -> Result<DirLock, OpenError> {
+    fs::create_dir_all(dir).map_err(|source| OpenError::Io {
+        action: "cannot create the data directory",
+        dir: dir.to_owned(),
+        source,
+    })?;
+    reject_foreign_dir(dir)?;
+    lock(dir)
+}
+
+/// Refuses a folder that is neither empty nor ours, before anything is written to it: somebody
+/// named a wrong one, such as the folder above those of several nodes.
+fn reject_foreign_dir(dir: &Path) -> Result<(), OpenError> {
+    // What a rebuilding leaves is ours, whatever a person has put beside it.
+    let markers = ["FORMAT", "quarantine", "evidence"];
+    if markers.iter().any(|name| dir.join(name).exists()) {
+        return Ok(());
+    }
+    let io_error = |source| OpenError::Io {
+        action: "cannot read the data directory",
+        dir: dir.to_owned(),
+        source,
+    };
+    let mut foreign = Vec::new();
+    for entry in fs::read_dir(dir).map_err(io_error)? {
+        let name = entry.map_err(io_error)?.file_name();
+        let name = name.to_string_lossy().into_owned();
+        // Hidden ones come with mount points and home folders. `replace_file` may have been cut off.
+        let is_expected =
+            EXPECTED_NAMES.contains(&name.trim_end_matches(".new")) || name.starts_with('.');
+        if !is_expected {
+            foreign.push(name);
+        }
+    }
+    foreign.sort();
+    let node_dir = foreign
+        .iter()
+        .find(|name| dir.join(name).join("FORMAT").exists());
+    match node_dir.or(foreign.first()) {
+        None => Ok(()),
+        Some(found) => Err(OpenError::ForeignFiles {
+            dir: dir.to_owned(),
+            found: found.clone(),
+            is_node: node_dir.is_some(),
+        }),
+    }
+}
+
+/// Checks the format of a locked folder, or writes it.
+pub(crate) fn open_format(dir: &Path) -> Result<FormatFile, OpenError> {
+    reject_incomplete_restore(dir)?;
+    let io_error = |action: &'static str| {
+        let dir = dir.to_owned();
+        move |source| OpenError::Io {
+            action,
+            dir,
+            source,
+        }
+    };
+    let number = match fs::read_to_string(dir.join("FORMAT")) {
+        Ok(text) => check_format(dir, &text)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // Written before anything else is, so a folder with data and without it is not ours.
+            if dir.join("log").exists() || dir.join("state").exists() {
+                return Err(OpenError::NoFormat {
+                    dir: dir.to_owned(),
+                });
+            }
+            write_format(dir, FORMAT_MIN)
+                .map_err(io_error("cannot write FORMAT in the data directory"))?;
+            if let Some(parent) = dir.parent().filter(|p| !p.as_os_str().is_empty()) {
+                sync_dir(parent)
+                    .map_err(io_error("cannot sync the parent of the data directory"))?;
+            }
+            FORMAT_MIN
+        }
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            return Err(OpenError::NoFormat {
+                dir: dir.to_owned(),
+            });
+        }
+        Err(error) => return Err(io_error("cannot read FORMAT in the data directory")(error)),
+    };
+    Ok(FormatFile {
+        dir: dir.to_owned(),
+        number: AtomicU32::new(number),
+    })
+}
+
+pub(crate) fn lock(dir: &Path) -> Result<DirLock, OpenError> {
+    let io_error = |source| OpenError::Io {
+        action: "cannot open LOCK in the data directory",
+        dir: dir.to_owned(),
+        source,
+    };
+    let file = OpenOptions::new()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(dir.join("LOCK"))
+        .map_err(io_error)?;
+    match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(DirLock { _file: file }),
+        Err(error) if error == rustix::io::Errno::WOULDBLOCK => Err(OpenError::InUse {
+            dir: dir.to_owned(),
+            pid: fs::read_to_string(dir.join("pid"))
+                .ok()
+                .map(|text| text.trim().to_owned())
+                .filter(|text| !text.is_empty()),
+        }),
+        Err(error) => Err(io_error(error.into())),
+    }
+}
+
+fn check_format(dir: &Path, text: &str) -> Result<u32, OpenError> {
+    let found = text
+        .trim()
+        .strip_prefix("trellis ")
+        .and_then(|number| number.parse::<u32>().ok());
+    match found {
+        None => Err(OpenError::NoFormat {
+            dir: dir.to_owned(),
+        }),
+        Some(found) if found > FORMAT_MAX => Err(OpenError::NewerFormat {
+            dir: dir.to_owned(),
+            found,
+            supported: FORMAT_MAX,
+        }),
+        Some(found) if found < FORMAT_MIN => Err(OpenError::OlderFormat {
+            dir: dir.to_owned(),
+            found,
+            supported: FORMAT_MIN,
+        }),
+        Some(found) => Ok(found),
+    }
+}
+
+/// Makes the names in `dir` durable.
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Replaces `path` as one step and durably: written beside it, synced, renamed, folder synced.
+pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    let temp_path = path.with_extension("new");
+    let mut file = File::create(&temp_path)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    drop(file);
+    fs::rename(&temp_path, path)?;
+    match path.parent() {
+        Some(dir) => sync_dir(dir),
+        None => Ok(()),
+    }
+}
+
+/// Removes a folder with all that is in it; fine if it is not there.
+pub(crate) fn remove_dir_if_exists(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_foreign_directory_is_rejected_before_anything_is_written() {
+        let dir = tempfile::tempdir().unwrap();
+        for expected in ["lost+found", ".snapshot", "LOCK", "FORMAT.new", "pid"] {
+            fs::write(dir.path().join(expected), "").unwrap();
+        }
+        create_and_lock(dir.path()).unwrap();
+
+        let parent = tempfile::tempdir().unwrap();
+        fs::create_dir(parent.path().join("node-0")).unwrap();
+        fs::write(parent.path().join("a.txt"), "").unwrap();
+        let rejection = |dir: &Path| create_and_lock(dir).err().unwrap().to_string();
+        assert!(rejection(parent.path()).contains("contains a.txt"));
+        fs::write(parent.path().join("node-0/FORMAT"), "").unwrap();
+        let message = rejection(parent.path());
+        assert!(message.contains("did you mean"), "{message}");
+        assert!(message.contains("node-0"), "{message}");
+        assert!(!parent.path().join("LOCK").exists());
+
+        // A person's note beside a node that is being rebuilt.
+        fs::create_dir(parent.path().join("evidence")).unwrap();
+        create_and_lock(parent.path()).unwrap();
+    }
+}

@@ -1,0 +1,68 @@
+use super::record::LogRecord;
+use super::sector::{self, PAYLOAD_BYTES, SECTOR_BYTES, SectorHeader};
+use super::segment::AlignedBuffer;
+
+/// Bytes before the first line of a group: the first group that still counts.
+pub(super) const WRITE_HEADER_BYTES: usize = 8;
+
+/// More than this is given back after the group that needed it.
+const RETAINED_BUFFER_BYTES_MAX: usize = 1024 * 1024;
+
+/// Bytes of the content of a group.
+pub(super) fn payload_bytes<'a>(records: impl IntoIterator<Item = &'a LogRecord<'a>>) -> usize {
+    let records: usize = records.into_iter().map(LogRecord::encoded_len).sum();
+    WRITE_HEADER_BYTES + records
+}
+
+/// Where groups are laid out in sectors before they are written.
+#[derive(Default)]
+pub(super) struct AtomicWriteEncoder {
+    buffer: AlignedBuffer,
+}
+
+impl AtomicWriteEncoder {
+    /// The sectors of group `group` with `lines`, which are `bytes` bytes as [`bytes`] has it and
+    /// take `count` sectors. No group before `oldest` counts any more.
+    pub(super) fn encode(
+        &mut self,
+        (write_number, attempt): (u64, u32),
+        oldest_live: u64,
+        records: &[LogRecord<'_>],
+        sector_count: u32,
+    ) -> &[u8] {
+        let size = sector_count as usize * SECTOR_BYTES;
+        if self.buffer.size() < size || self.buffer.size() > RETAINED_BUFFER_BYTES_MAX.max(size) {
+            self.buffer = AlignedBuffer::new(size);
+        }
+        // A kill may end a write where a page of this process ends: never within a sector.
+        let sectors = &mut self.buffer.as_mut_slice()[..size];
+        let mut position = 0;
+        let mut append = |mut bytes: &[u8]| {
+            while !bytes.is_empty() {
+                let len = (PAYLOAD_BYTES - position % PAYLOAD_BYTES).min(bytes.len());
+                let (chunk, rest) = bytes.split_at(len);
+                let offset = sector::byte_offset(position);
+                sectors[offset..offset + len].copy_from_slice(chunk);
+                position += len;
+                bytes = rest;
+            }
+        };
+        append(&oldest_live.to_le_bytes());
+        for record in records {
+            record.encode(&mut append);
+        }
+        let end = sector::byte_offset(position).min(size);
+        sectors[end..].fill(0);
+        let (chunks, _) = sectors.as_chunks_mut::<SECTOR_BYTES>();
+        for (index, sector) in (0..).zip(chunks) {
+            let header = SectorHeader {
+                write_number,
+                attempt,
+                index,
+                sector_count,
+            };
+            header.seal(sector);
+        }
+        sectors
+    }
+}

@@ -1,0 +1,209 @@
+//! What lies in a generation's files under which name.
+
+use std::ops::Range;
+
+use rocksdb::{BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Options};
+use trellis_queue::{Key, Machine, managed::Resolution};
+use trellis_rpc::codec::append_row;
+use trellis_types::JobId;
+
+use crate::options::StateOptions;
+
+/// Small things: applied index, membership, the machine's one row of counters, orphans.
+pub(super) const META_CF: &str = "meta";
+pub(super) const TUBES_CF: &str = "tubes";
+pub(super) const JOBS_CF: &str = "jobs";
+pub(super) const BODIES_CF: &str = "bodies";
+pub(super) const INCARNATIONS_CF: &str = "origins";
+pub(super) const BLOCKED_RESERVES_CF: &str = "waits";
+/// What only managed queues have. Every folder has this family, also those of versions that don't know
+/// queues: a new one could not be opened by such a node, which gets a snapshot while a cluster is upgraded.
+pub(super) const QUEUES_CF: &str = "default";
+
+/// Message history. It exists only once a record has been written, and is not among [`FAMILIES`].
+pub(super) const HISTORY_CF: &str = "archive";
+
+pub(super) const FAMILIES: [&str; 7] = [
+    META_CF,
+    TUBES_CF,
+    JOBS_CF,
+    BODIES_CF,
+    INCARNATIONS_CF,
+    BLOCKED_RESERVES_CF,
+    QUEUES_CF,
+];
+
+/// Families whose rows are all the machine is made of, beside the one in `META`.
+pub(super) const ROW_FAMILIES: [&str; 5] = [
+    TUBES_CF,
+    INCARNATIONS_CF,
+    JOBS_CF,
+    BLOCKED_RESERVES_CF,
+    QUEUES_CF,
+];
+
+pub(super) const APPLIED_KEY: &[u8] = b"applied";
+
+pub(super) const MEMBERSHIP_KEY: &[u8] = b"membership";
+
+pub(super) const META_ROW_KEY: &[u8] = b"machine";
+
+/// The machine's digest at the applied index: what is loaded has the same, or is not what was
+/// written (a write that the disk lost or put elsewhere has a good checksum, fault 36).
+pub(super) const DIGEST_KEY: &[u8] = b"digest";
+
+pub(super) const ORPHAN_PREFIX: &[u8] = b"orphan/";
+
+/// The bytes under which a row lies.
+pub(super) enum DbKey {
+    Literal(&'static [u8]),
+    Numbers { bytes: [u8; 32], len: usize },
+}
+
+impl DbKey {
+    pub(super) fn literal(name: &'static [u8]) -> Self {
+        Self::Literal(name)
+    }
+
+    /// Up to four numbers, so that their order is that of the keys.
+    pub(super) fn numbers(numbers: &[u64]) -> Self {
+        let mut bytes = [0; 32];
+        for (chunk, number) in bytes.chunks_exact_mut(8).zip(numbers) {
+            chunk.copy_from_slice(&number.to_be_bytes());
+        }
+        Self::Numbers {
+            bytes,
+            len: 8 * numbers.len().min(4),
+        }
+    }
+}
+
+impl AsRef<[u8]> for DbKey {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Self::Literal(name) => name,
+            Self::Numbers { bytes, len } => &bytes[..*len],
+        }
+    }
+}
+
+/// In which family the row of a key lies, and under which name.
+pub(super) fn locate_row(key: Key) -> (&'static str, DbKey) {
+    match key {
+        Key::Meta => (META_CF, DbKey::literal(META_ROW_KEY)),
+        Key::Tube(tube) => (TUBES_CF, DbKey::numbers(&[tube.0])),
+        Key::Job(job) => (JOBS_CF, DbKey::numbers(&[job.0])),
+        Key::Incarnation(node) => (INCARNATIONS_CF, DbKey::numbers(&[node.0])),
+        Key::BlockedReserve(session) => {
+            let incarnation = session.incarnation;
+            let parts = [
+                incarnation.node.0,
+                incarnation.epoch.0,
+                session.connection.0,
+            ];
+            (BLOCKED_RESERVES_CF, DbKey::numbers(&parts))
+        }
+        // The kind stands first. Its numbers are promises.
+        Key::Queue(tube) => (QUEUES_CF, DbKey::numbers(&[1, tube.0])),
+        Key::Counters(tube) => (QUEUES_CF, DbKey::numbers(&[2, tube.0])),
+        Key::TimeSeries(tube, resolution) => {
+            let resolution = match resolution {
+                Resolution::Minute => 1,
+                Resolution::Hour => 2,
+                Resolution::Day => 3,
+            };
+            (QUEUES_CF, DbKey::numbers(&[3, tube.0, resolution]))
+        }
+        Key::Attributes(job) => (QUEUES_CF, DbKey::numbers(&[4, job.0])),
+        Key::MessageGroup(message_group) => (QUEUES_CF, DbKey::numbers(&[5, message_group.0])),
+        Key::DedupRecord([first, second]) => (QUEUES_CF, DbKey::numbers(&[6, first, second])),
+        Key::Document(document) => (QUEUES_CF, DbKey::numbers(&[7, document.0])),
+        Key::Routing => (QUEUES_CF, DbKey::numbers(&[8])),
+        Key::HistorySegment(number) => (QUEUES_CF, DbKey::numbers(&[9, number])),
+        Key::Worker(session) => {
+            let incarnation = session.incarnation;
+            let parts = [
+                10,
+                incarnation.node.0,
+                incarnation.epoch.0,
+                session.connection.0,
+            ];
+            (QUEUES_CF, DbKey::numbers(&parts))
+        }
+    }
+}
+
+pub(super) fn orphan_key(job: JobId) -> Vec<u8> {
+    [ORPHAN_PREFIX, &job.0.to_be_bytes()].concat()
+}
+
+/// The format of RocksDB's table files. Snapshots send these files to other nodes, and a node reports a format that it
+/// cannot read as damage. Changing it therefore needs a feature level, and must not follow from a RocksDB upgrade.
+const TABLE_FORMAT: i32 = 7;
+
+fn table_options() -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_format_version(TABLE_FORMAT);
+    table
+}
+
+pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescriptor> {
+    let block_cache = Cache::new_lru_cache(options.block_cache_bytes);
+    let family = |name: &str| {
+        let mut table = table_options();
+        table.set_block_cache(&block_cache);
+        table.set_bloom_filter(10.0, false);
+        let mut family = Options::default();
+        family.set_block_based_table_factory(&table);
+        family.set_compression_type(DBCompressionType::Lz4);
+        family.set_max_write_buffer_number(4);
+        let is_large = name == JOBS_CF || name == BODIES_CF;
+        family.set_write_buffer_size(if is_large {
+            options.memtable_bytes
+        } else {
+            options.memtable_bytes / 8
+        });
+        family.set_target_file_size_base(options.table_bytes);
+        family.set_max_bytes_for_level_base(options.level_bytes);
+        family.set_max_compaction_bytes(2 * options.level_bytes);
+        if name == BODIES_CF {
+            family.set_enable_blob_files(true);
+            family.set_min_blob_size(options.blob_bytes_min);
+            family.set_blob_compression_type(DBCompressionType::Lz4);
+            family.set_enable_blob_gc(true);
+            // Only files without a living body go, until there is much to collect: `Generation::flush`.
+            family.set_blob_gc_age_cutoff(0.0);
+        }
+        ColumnFamilyDescriptor::new(name, family)
+    };
+    FAMILIES.into_iter().map(family).collect()
+}
+
+/// History is written once and rarely read. Large blocks and no filters keep its indexes, which stay in memory, small.
+pub(super) fn history_options(options: &StateOptions) -> Options {
+    let mut table = table_options();
+    table.disable_cache();
+    table.set_block_size(32 * 1024);
+    let mut family = Options::default();
+    family.set_block_based_table_factory(&table);
+    family.set_compression_type(DBCompressionType::Lz4);
+    family.set_max_write_buffer_number(4);
+    family.set_write_buffer_size(options.memtable_bytes / 16);
+    family.set_target_file_size_base(options.table_bytes / 2);
+    family.set_max_bytes_for_level_base(options.level_bytes / 4);
+    family.set_max_compaction_bytes(options.level_bytes);
+    family
+}
+
+/// Appends the row of `key` to `text`, as it lies on disk; where it is there. `None` if there is no
+/// such row.
+pub(super) fn encode_row_into(
+    machine: &Machine,
+    key: Key,
+    buffer: &mut Vec<u8>,
+) -> Option<Range<usize>> {
+    let row = machine.row(key)?;
+    let start = buffer.len();
+    append_row(&row, buffer);
+    Some(start..buffer.len())
+}

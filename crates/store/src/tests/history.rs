@@ -1,0 +1,158 @@
+//! Message history on disk: bodies, restarts, snapshots, deletion and backups.
+
+use trellis_consensus::StateStore as _;
+use trellis_queue::{
+    Command, EntryContent, LeaderCommand, Setting,
+    managed::{Policy, SetQueue},
+};
+use trellis_rpc::codec::history::{RecordId, decode};
+use trellis_types::{JobId, Seconds};
+
+use super::replica::*;
+use super::*;
+
+fn set_history(node: &mut Replica, history: Option<Seconds>) {
+    node.apply_commands(vec![Command::SetQueue(Box::new(SetQueue {
+        tube: tube("mail"),
+        version: None,
+        policy: Policy {
+            history,
+            ..Policy::default()
+        },
+        salt: 3,
+        annotations: Default::default(),
+    }))]);
+}
+
+/// A folder whose windows close only when they are needed, and that caches no bodies.
+fn uncached_dir() -> TestDir {
+    TestDir::with(|options| {
+        options.state.window_duration = Duration::from_secs(3600);
+        options.state.body_cache_bytes = 0;
+    })
+}
+
+fn replica_with_history(dir: &TestDir) -> Replica {
+    let mut node = Replica::new(dir);
+    node.apply(&trellis_queue::Entry {
+        timestamp: Timestamp(2),
+        content: EntryContent::Leader(vec![LeaderCommand::Set(Setting::FeatureLevel(3))]),
+    });
+    set_history(&mut node, Some(Seconds(3_600)));
+    node
+}
+
+fn put_and_delete(node: &mut Replica, body: &'static str) {
+    let job = node.put(body);
+    node.apply_commands(vec![delete(job)]);
+}
+
+/// The bodies of all records, by message ID.
+fn history_bodies(node: &Replica) -> Vec<(JobId, Bytes)> {
+    let history = node.store.state.bodies().history(&node.machine);
+    let mut bodies = Vec::new();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        let job = RecordId::from_key(key).unwrap().job;
+        bodies.push((job, decode(job, value).unwrap().1));
+        true
+    };
+    history.scan(vec![0]..vec![255], &mut visit).unwrap();
+    bodies.sort();
+    bodies
+}
+
+fn has_history_family(dir: &TestDir) -> bool {
+    let path = dir.path().join("state");
+    let path = crate::state::CurrentFile::read(&path)
+        .unwrap()
+        .unwrap()
+        .generation_path(&path);
+    let families = rocksdb::DB::list_cf(&rocksdb::Options::default(), path).unwrap();
+    families.iter().any(|name| name == "archive")
+}
+
+/// Earlier releases must be able to read the table files of a snapshot.
+#[test]
+fn tables_of_jobs_and_history_have_format_7() {
+    let dir = uncached_dir();
+    let mut node = replica_with_history(&dir);
+    node.put("waiting");
+    put_and_delete(&mut node, "finished");
+    node.write_all();
+    node.store.state.flush();
+    assert!(has_history_family(&dir));
+    let mut formats = Vec::new();
+    for entry in std::fs::read_dir(dir.path().join("state/1")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "sst") {
+            // A table ends with its format and a magic number of eight bytes.
+            let table = std::fs::read(path).unwrap();
+            let format = table[table.len() - 12..].first_chunk().unwrap();
+            formats.push(u32::from_le_bytes(*format));
+        }
+    }
+    formats.dedup();
+    assert_eq!(formats, [7]);
+}
+
+#[test]
+fn a_body_is_kept_whether_it_was_in_memory_or_on_disk() {
+    let dir = uncached_dir();
+    let mut node = replica_with_history(&dir);
+    let stored = node.put("on disk");
+    node.write_all();
+    assert!(
+        !has_history_family(&dir),
+        "the previous release could not open a state with this family"
+    );
+    put_and_delete(&mut node, "in the open window");
+    put_and_delete(&mut node, "");
+    node.apply_commands(vec![delete(stored)]);
+    let bodies = ["on disk", "in the open window", ""].map(Bytes::from);
+    let expected: Vec<_> = (1..).map(JobId).zip(bodies).collect();
+    assert_eq!(history_bodies(&node), expected);
+    drop(node);
+    assert_eq!(history_bodies(&Replica::load(dir.open())), expected);
+}
+
+#[test]
+fn a_snapshot_has_the_history() {
+    let (source, target) = (uncached_dir(), uncached_dir());
+    let mut node = replica_with_history(&source);
+    put_and_delete(&mut node, "a");
+    let snapshot = node.snapshot();
+    let mut other = Replica::new(&target);
+    let received = snapshot::send(&*snapshot, &*other.store.state, |_, _| ()).unwrap();
+    let loaded = snapshot::install(&other, received, snapshot.position()).unwrap();
+    other.machine = loaded.machine;
+    assert_eq!(history_bodies(&other), [(JobId(1), Bytes::from("a"))]);
+}
+
+#[test]
+fn the_records_of_a_deleted_segment_are_deleted() {
+    let dir = uncached_dir();
+    let mut node = replica_with_history(&dir);
+    put_and_delete(&mut node, "written");
+    node.write_all();
+    put_and_delete(&mut node, "not written yet");
+    set_history(&mut node, None);
+    set_history(&mut node, Some(Seconds(60)));
+    put_and_delete(&mut node, "later");
+    assert_eq!(history_bodies(&node), [(JobId(3), Bytes::from("later"))]);
+}
+
+#[test]
+fn a_restored_state_has_a_gap_instead_of_the_history() {
+    let (source, target) = (uncached_dir(), uncached_dir());
+    let mut node = replica_with_history(&source);
+    put_and_delete(&mut node, "a");
+    backup::restore_backup(&target, &backup::write_backup(&node)).unwrap();
+    let restored = Replica::load(target.open());
+    assert_eq!(restored.machine.check(), Ok(()));
+    let history = restored.machine.history(&tube("mail")).unwrap();
+    assert_eq!(
+        (history.bytes, history.complete_since),
+        (0, node.machine.now())
+    );
+    assert_eq!(history_bodies(&restored), []);
+}

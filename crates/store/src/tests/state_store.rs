@@ -1,0 +1,552 @@
+use trellis_consensus::{Membership, StateStore};
+use trellis_types::JobId;
+
+use super::replica::*;
+use super::*;
+
+/// Windows close only when a story says so.
+fn long_windows(options: &mut StoreOptions) {
+    options.state.window_duration = Duration::from_secs(3600);
+}
+
+/// Every entry is a window of its own, as long as there is room.
+fn window_per_entry(options: &mut StoreOptions) {
+    options.state.window_duration = Duration::ZERO;
+}
+
+#[test]
+fn a_restart_loads_the_applied_state() {
+    let dir = TestDir::with(window_per_entry);
+    let mut node = Replica::new(&dir);
+    for n in 0..50 {
+        node.put(format!("letter {n}"));
+    }
+    node.apply_commands(vec![reserve(), reserve()]);
+    node.apply_commands(vec![delete(JobId(1)), delete(JobId(30))]);
+    node.write_all();
+    let (digest, next) = (node.machine.digest(), node.next_index);
+    drop(node);
+    let node = Replica::load(dir.open());
+    assert_eq!((node.machine.digest(), node.next_index), (digest, next));
+    let pinned = node.pin_body(JobId(7), 8);
+    assert_eq!(pinned.in_memory(), None);
+    assert_eq!(pinned.read().unwrap(), "letter 6");
+}
+
+/// So many change in one window that rows are encoded ahead of its closing; what changes after that
+/// must not be written as it was before.
+#[test]
+fn a_row_that_changes_after_early_encoding_is_encoded_again() {
+    let dir = TestDir::with(long_windows);
+    let mut node = Replica::new(&dir);
+    for n in 0..2_500 {
+        node.put(format!("letter {n}"));
+    }
+    node.apply_commands(vec![reserve(), reserve()]);
+    node.apply_commands((1..100).map(|job| delete(JobId(5 * job))).collect());
+    for n in 0..1_500 {
+        node.put(format!("late letter {n}"));
+    }
+    node.apply_commands((1..50).map(|job| delete(JobId(7 * job))).collect());
+    node.write_all();
+    let (digest, next) = (node.machine.digest(), node.next_index);
+    drop(node);
+    let node = Replica::load(dir.open());
+    assert_eq!((node.machine.digest(), node.next_index), (digest, next));
+}
+
+#[test]
+fn a_job_put_and_deleted_within_one_window_is_not_written() {
+    let dir = TestDir::with(long_windows);
+    let mut node = Replica::new(&dir);
+    node.write_all();
+    let before = node.store.state.metrics().rows.get();
+    for _ in 0..100 {
+        let job = node.put("short life");
+        node.apply_commands(vec![delete(job)]);
+    }
+    node.write_all();
+    let metrics = node.store.state.metrics();
+    assert_eq!(metrics.short_lived_jobs.get(), 100);
+    // Meta, the origin, and a tube that came and went.
+    assert!(
+        metrics.rows.get() - before <= 5,
+        "{} rows",
+        metrics.rows.get() - before
+    );
+}
+
+/// Design 10.2: after a power cut the log would be behind the state for ever.
+#[test]
+fn a_window_waits_until_the_log_is_on_disk() {
+    let dir = TestDir::with(window_per_entry);
+    let (store, disk) = dir.open_faulty();
+    let mut node = Replica::load(store);
+    node.apply(&open_incarnation());
+    eventually(
+        || node.store.state.written_index(),
+        |written| *written == Some(0),
+    );
+
+    disk.set_hanging(true);
+    node.put("ahead of its log");
+    // Long enough for a window that does not wait to be written many times over.
+    let (written, _) = eventually(
+        || {
+            let state = &node.store.state;
+            (state.written_index(), state.oldest_window_age())
+        },
+        |(written, waiting)| {
+            let long = waiting.is_some_and(|waiting| waiting >= Duration::from_millis(300));
+            *written != Some(0) || long
+        },
+    );
+    assert_eq!(written, Some(0));
+    disk.set_hanging(false);
+    eventually(
+        || node.store.state.written_index(),
+        |written| *written == Some(1),
+    );
+}
+
+#[test]
+fn apply_waits_when_the_windows_are_full() {
+    let dir = TestDir::with(|options| {
+        long_windows(options);
+        options.state.window_bytes = 10_000;
+    });
+    let (store, disk) = dir.open_faulty();
+    let mut node = Replica::load(store);
+    disk.set_hanging(true);
+    node.apply(&open_incarnation());
+    let mut puts = 0;
+    while node.store.state.has_capacity() {
+        node.put(vec![b'x'; 3_000]);
+        puts += 1;
+        assert!(puts < 100, "the store must eventually apply backpressure");
+    }
+    assert!(
+        puts >= 9,
+        "two closed windows and a full one after {puts} puts"
+    );
+    let state = node.store.state.clone();
+    let still_full = node.block_on(async {
+        tokio::select! {
+            biased;
+            result = state.wait_for_capacity() => panic!("{result:?}"),
+            () = tokio::task::yield_now() => true,
+        }
+    });
+    assert!(still_full);
+    disk.set_hanging(false);
+    node.block_on(state.wait_for_capacity()).unwrap();
+}
+
+/// "An idle cluster writes nothing": what happens in the log without a change of the state is no
+/// reason either.
+#[test]
+fn entries_without_changes_write_no_window() {
+    let dir = TestDir::with(window_per_entry);
+    let mut node = Replica::new(&dir);
+    node.write_all();
+    let before = node.store.state.metrics().windows.get();
+    for _ in 0..5 {
+        let position = at(node.next_index);
+        node.next_index += 1;
+        let state = &node.store.state;
+        state
+            .record(position, None, &node.machine, Vec::new())
+            .unwrap();
+    }
+    assert_eq!(node.store.state.metrics().windows.get(), before);
+    assert_eq!(node.store.state.oldest_window_age(), None);
+}
+
+#[test]
+fn the_membership_is_stored_with_the_state() {
+    let dir = TestDir::with(window_per_entry);
+    let mut node = Replica::new(&dir);
+    let membership = Membership {
+        position: Some(at(1)),
+        voters: vec![[NodeId(1), NodeId(2)].into()],
+        members: [NodeId(1), NodeId(2)]
+            .map(|id| {
+                let (name, address) = (format!("trellis-{id}"), "host:11301".to_owned());
+                (id, trellis_consensus::Member { id, name, address })
+            })
+            .into(),
+    };
+    node.apply_membership(&membership);
+    assert_eq!(node.snapshot().membership(), membership);
+    drop(node);
+    assert_eq!(dir.open().state.load().unwrap().membership, membership);
+}
+
+#[test]
+fn a_body_is_readable_from_the_window_the_cache_and_the_disk() {
+    let dir = TestDir::with(|options| {
+        long_windows(options);
+        options.state.body_cache_bytes = 1_000;
+    });
+    let mut node = Replica::new(&dir);
+    let (small, large) = ("a".repeat(100), "b".repeat(50_000));
+    let (first, second) = (node.put(small.clone()), node.put(large.clone()));
+    assert_eq!(
+        node.pin_body(first, 100).in_memory().unwrap(),
+        small,
+        "in the open window"
+    );
+    node.write_all();
+    assert_eq!(
+        node.pin_body(first, 100).in_memory().unwrap(),
+        small,
+        "in the cache"
+    );
+    let pinned = node.pin_body(second, 50_000);
+    assert_eq!(
+        pinned.in_memory(),
+        None,
+        "too large for this cache, so on disk"
+    );
+    assert_eq!(pinned.read().unwrap(), large);
+    assert_eq!(
+        pinned.in_memory().unwrap(),
+        large,
+        "the pin keeps the body after the first read"
+    );
+    assert_eq!(node.store.state.pinned_bytes(), 50_000);
+    drop(pinned);
+    assert_eq!(node.store.state.pinned_bytes(), 0);
+    assert_eq!(
+        node.pin_body(JobId(99), 0).in_memory().unwrap(),
+        "",
+        "an empty body needs no lookup"
+    );
+}
+
+#[test]
+fn pinning_a_large_cached_body_does_not_keep_it_in_memory() {
+    let dir = TestDir::with(|options| {
+        long_windows(options);
+        options.state.body_cache_bytes = 30_000;
+    });
+    let mut node = Replica::new(&dir);
+    let (short, long) = ("a".repeat(1_000), "b".repeat(20_000));
+    let (first, second) = (node.put(short.clone()), node.put(long.clone()));
+    assert!(
+        node.pin_body(second, 20_000).holds_memory(),
+        "it is not on disk yet"
+    );
+    node.write_all();
+    let (short_pin, long_pin) = (node.pin_body(first, 1_000), node.pin_body(second, 20_000));
+    assert!(short_pin.holds_memory() && !long_pin.holds_memory());
+    assert_eq!(long_pin.in_memory().unwrap(), long);
+
+    node.apply_commands(vec![delete(first), delete(second)]);
+    node.put("c".repeat(25_000));
+    node.write_all();
+    assert_eq!(short_pin.in_memory().unwrap(), short);
+    assert_eq!(
+        long_pin.in_memory(),
+        None,
+        "the body was evicted from the cache"
+    );
+    assert_eq!(
+        long_pin.read().unwrap(),
+        long,
+        "the body is still in RocksDB"
+    );
+    assert!(long_pin.holds_memory());
+}
+
+/// Design 10.6.
+#[test]
+fn an_owed_body_outlives_its_job() {
+    let dir = TestDir::with(|options| {
+        long_windows(options);
+        options.state.body_cache_bytes = 0;
+    });
+    let mut node = Replica::new(&dir);
+    let job = node.put("b".repeat(5_000));
+    node.write_all();
+    let (first_pin, second_pin) = (node.pin_body(job, 5_000), node.pin_body(job, 5_000));
+    node.apply_commands(vec![delete(job)]);
+    node.write_all();
+    assert_eq!(first_pin.read().unwrap().len(), 5_000);
+    drop(first_pin);
+    node.put("something else");
+    node.write_all();
+    assert_eq!(
+        second_pin.read().unwrap().len(),
+        5_000,
+        "the second pin still protects the body"
+    );
+
+    // Killed now, the body has no job any more and must not stay for ever.
+    node.store.state.flush();
+    let image = dir.crash_image();
+    let reopened = Replica::load(image.open());
+    assert_eq!(reopened.machine.digest(), node.machine.digest());
+    assert_eq!(reopened.store.state.body_on_disk(job), None);
+
+    drop(second_pin);
+    node.put("something else");
+    node.write_all();
+    assert_eq!(node.store.state.body_on_disk(job), None);
+}
+
+/// A pipelining client may guess the id: its reserve is answered after the very entry that also
+/// deleted the job, whether a window closes with that entry or not.
+#[test]
+fn a_body_can_be_pinned_after_the_entry_that_deleted_its_job() {
+    for configure_windows in [long_windows, window_per_entry] {
+        let dir = TestDir::with(|options| {
+            configure_windows(options);
+            options.state.body_cache_bytes = 0;
+        });
+        let mut node = Replica::new(&dir);
+        node.apply_commands(vec![put("now"), reserve(), delete(JobId(1))]);
+        assert_eq!(node.pin_body(JobId(1), 3).read().unwrap(), "now");
+
+        let job = node.put("later");
+        node.write_all();
+        node.apply_commands(vec![reserve(), delete(job)]);
+        // The window with the deletion, if it is closed, is written before anybody asks.
+        node.wait_for_closed_windows();
+        assert_eq!(node.pin_body(job, 5).read().unwrap(), "later");
+    }
+}
+
+#[test]
+fn a_flush_that_fails_stops_the_node_once() {
+    let dir = TestDir::with(window_per_entry);
+    let mut node = Replica::new(&dir);
+    node.put("lost");
+    node.write_all();
+    std::fs::remove_dir_all(dir.path().join("state/1")).unwrap();
+    let building = node.begin_snapshot();
+    assert!(node.block_on(building).is_err());
+    let failures = dir.failures();
+    assert_eq!(failures.len(), 1, "{failures:?}");
+    let state = &node.store.state;
+    assert!(
+        state
+            .record(at(node.next_index), None, &node.machine, Vec::new())
+            .is_err()
+    );
+}
+
+#[test]
+fn written_windows_are_flushed_after_flush_bytes() {
+    let dir = TestDir::with(|options| {
+        window_per_entry(options);
+        options.state.flush_bytes = 50_000;
+    });
+    let mut node = Replica::new(&dir);
+    for _ in 0..30 {
+        node.put(vec![b'x'; 4_000]);
+        node.write_all();
+    }
+    eventually(
+        || node.store.state.durable_index(),
+        |durable| *durable >= Some(10),
+    );
+}
+
+#[test]
+fn a_flush_is_forced_when_a_restart_would_replay_too_much() {
+    let dir = TestDir::with(|options| {
+        window_per_entry(options);
+        options.state.replay_bytes = 2 * 1024 * 1024;
+    });
+    let mut node = Replica::new(&dir);
+    node.write_all();
+    assert_eq!(node.store.state.durable_index(), None);
+    let start = node.next_index;
+    let log_entries: Vec<_> = (start..start + 40)
+        .map(|index| entry(index, 100_000))
+        .collect();
+    let appending = append(&mut node.store.log, log_entries);
+    tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap()
+        .block_on(appending)
+        .unwrap();
+    for _ in 0..40 {
+        node.put("x");
+        node.write_all();
+    }
+    eventually(
+        || node.store.state.durable_index(),
+        |durable| *durable >= Some(20),
+    );
+}
+
+fn sst_and_blob_files(dir: &TestDir) -> (Vec<PathBuf>, Vec<PathBuf>) {
+    let state = dir.path().join("state/1");
+    let with_suffix = |with_suffix| {
+        let names = list_files(&state).into_iter().map(|(path, _)| path);
+        names
+            .filter(|path| path.to_string_lossy().ends_with(with_suffix))
+            .collect()
+    };
+    (with_suffix(".sst"), with_suffix(".blob"))
+}
+
+fn flip_bit_in_each(files: &[PathBuf]) {
+    for file in files {
+        let mut bytes = std::fs::read(file).unwrap();
+        // Behind any header, before any index or footer.
+        bytes[40] ^= 1;
+        std::fs::write(file, bytes).unwrap();
+    }
+}
+
+/// A copy of a large backlog would fill the disk before it freed anything.
+#[test]
+fn compaction_does_not_rewrite_blob_files_with_little_garbage() {
+    let dir = TestDir::with(long_windows);
+    let mut node = Replica::new(&dir);
+    let write_and_flush = |node: &Replica| {
+        node.write_all();
+        node.store.state.generation().flush().unwrap();
+    };
+    let mut written = Vec::new();
+    for round in 0..12_u64 {
+        for _ in 0..10 {
+            node.put("letter".repeat(2_000));
+        }
+        // Workers take the oldest, so each file with rows spans all that there are.
+        node.apply_commands(vec![delete(JobId(round + 1))]);
+        write_and_flush(&node);
+        let files = sst_and_blob_files(&dir).1;
+        written.extend(
+            files
+                .into_iter()
+                .filter(|file| !written.contains(file))
+                .collect::<Vec<_>>(),
+        );
+    }
+    node.store.state.compact().unwrap();
+    // Of the first one nobody lives.
+    assert_eq!(sst_and_blob_files(&dir).1, written[1..]);
+    // Whoever works off the first half gets its room back.
+    node.apply_commands((13..=60).map(|job| delete(JobId(job))).collect());
+    write_and_flush(&node);
+    node.store.state.compact().unwrap();
+    let remaining = sst_and_blob_files(&dir).1;
+    assert!(remaining.len() <= written.len() / 2 + 1, "{remaining:?}");
+}
+
+/// Fault 34.
+#[test]
+fn a_flipped_bit_in_the_rows_is_found_when_they_are_loaded() {
+    let dir = TestDir::with(window_per_entry);
+    let mut node = Replica::new(&dir);
+    node.put("x");
+    node.write_all();
+    node.store.state.flush();
+    let image = dir.crash_image();
+    flip_bit_in_each(&sst_and_blob_files(&image).0);
+    match image.try_open() {
+        Err(OpenError::StateDamaged { .. }) => {}
+        Err(other) => panic!("{other}"),
+        Ok(store) => {
+            let error = store.state.load().unwrap_err();
+            assert!(
+                error.to_string().contains("rejoins as a new member"),
+                "{error}"
+            );
+        }
+    }
+}
+
+/// Fault 34.
+#[test]
+fn a_flipped_bit_in_a_body_stops_the_node_that_reads_it() {
+    let dir = TestDir::with(window_per_entry);
+    let mut node = Replica::new(&dir);
+    let job = node.put("b".repeat(20_000));
+    node.write_all();
+    node.store.state.flush();
+    let image = dir.crash_image();
+    flip_bit_in_each(&sst_and_blob_files(&image).1);
+    let reopened = Replica::load(image.open());
+    let pinned = reopened.pin_body(job, 20_000);
+    assert_eq!(pinned.in_memory(), None);
+    assert!(pinned.read().is_err());
+    assert!(pinned.read().is_err());
+    assert_eq!(image.failures().len(), 1, "{:?}", image.failures());
+}
+
+#[test]
+fn a_state_without_a_current_file_is_rejected_and_kept() {
+    let dir = TestDir::with(window_per_entry);
+    Replica::new(&dir).write_all();
+    std::fs::remove_file(dir.path().join("state/CURRENT")).unwrap();
+    assert!(matches!(
+        dir.try_open(),
+        Err(OpenError::StateDamaged { .. })
+    ));
+    assert!(dir.path().join("state/1").exists());
+}
+
+/// A kill between two steps of the very first start.
+#[test]
+fn an_interrupted_first_start_can_be_repeated() {
+    let dir = TestDir::with(window_per_entry);
+    drop(dir.open());
+    let state = dir.path().join("state");
+    for partial in ["", "generat", "generation 1\n"] {
+        std::fs::remove_dir_all(&state).unwrap();
+        std::fs::create_dir(&state).unwrap();
+        std::fs::write(state.join("CURRENT.new"), partial).unwrap();
+        drop(dir.open());
+        assert!(!state.join("CURRENT.new").exists());
+    }
+    // Beside a state it excuses nothing.
+    std::fs::rename(state.join("CURRENT"), state.join("CURRENT.new")).unwrap();
+    assert!(matches!(
+        dir.try_open(),
+        Err(OpenError::StateDamaged { .. })
+    ));
+}
+
+/// Design 10.1: RocksDB flushes by itself when it likes. Were it one family alone, the rows on disk
+/// would be of a later entry than the applied index beside them.
+#[test]
+fn a_flush_nobody_asked_for_is_of_one_moment() {
+    let dir = TestDir::with(|options| {
+        window_per_entry(options);
+        // As small as RocksDB allows; the family of jobs fills long before the others.
+        options.state.memtable_bytes = 64 * 1024;
+        options.state.flush_bytes = u64::MAX;
+    });
+    let mut node = Replica::new(&dir);
+    let mut applied_entries = Vec::new();
+    for _ in 0..60 {
+        let index = node.next_index;
+        let entry = batch_entry(index, index, 1, (0..100).map(|_| put("")).collect());
+        node.apply(&entry);
+        applied_entries.push(entry);
+        node.wait_for_closed_windows();
+    }
+    node.store.state.halt();
+    let image = dir.crash_image();
+    let mut reopened = Replica::load(image.open());
+    assert!(reopened.next_index > 1, "nothing was flushed at all");
+    assert!(
+        reopened.next_index < node.next_index,
+        "everything was flushed"
+    );
+    assert_eq!(
+        reopened.machine.server().ready,
+        100 * (reopened.next_index - 1),
+        "the stored jobs do not match entry {}",
+        reopened.next_index - 1
+    );
+    for entry in &applied_entries[usize::try_from(reopened.next_index - 1).unwrap()..] {
+        reopened.apply(entry);
+    }
+    assert_eq!(reopened.machine.digest(), node.machine.digest());
+}

@@ -1,0 +1,146 @@
+use std::{
+    fmt,
+    fs::File,
+    io::Read as _,
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+    thread,
+    time::{Duration, Instant},
+};
+
+use parking_lot::RwLock;
+use trellis_types::limits;
+
+/// How often the files are read. They are small, and whoever takes a right away wants to see it gone.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// After a set that is no good: two files are not replaced at one moment.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// So long may a set be no good before that is an error.
+const INVALID_GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+/// What was made of some files, and is made anew when they change. A set of files that is no good changes nothing: the
+/// last good one stays. Clones are the same.
+pub struct Reloadable<T>(Arc<Inner<T>>);
+
+struct Inner<T> {
+    label: &'static str,
+    current: RwLock<Arc<T>>,
+    reload_error: RwLock<Option<String>>,
+}
+
+impl<T: Send + Sync + 'static> Reloadable<T> {
+    /// Reads `files` and makes of them what `make` makes; `what` names it in the log. From then on a thread looks whether
+    /// they change, for as long as a clone of this is there.
+    ///
+    /// # Errors
+    ///
+    /// A file that can't be read, or what `make` says.
+    pub fn new(
+        label: &'static str,
+        files: Vec<PathBuf>,
+        parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + 'static,
+    ) -> Result<Self, String> {
+        let contents = read_all(&files)?;
+        let reloadable = Self(Arc::new(Inner {
+            label,
+            current: RwLock::new(Arc::new(parse(&contents)?)),
+            reload_error: RwLock::new(None),
+        }));
+        let inner = Arc::downgrade(&reloadable.0);
+        thread::Builder::new()
+            .name("trellis-files".to_owned())
+            .spawn(move || poll_files(&inner, &files, contents, parse))
+            .map_err(|error| error.to_string())?;
+        Ok(reloadable)
+    }
+
+    /// What the last good set of files says.
+    pub fn get(&self) -> Arc<T> {
+        Arc::clone(&self.0.current.read())
+    }
+
+    /// Why the files on disk are not what is in use; `None` if they are.
+    pub fn reload_error(&self) -> Option<String> {
+        self.0.reload_error.read().clone()
+    }
+}
+
+impl<T> Clone for Reloadable<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> fmt::Debug for Reloadable<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Reloadable").field(&self.0.label).finish()
+    }
+}
+
+fn poll_files<T>(
+    inner: &Weak<Inner<T>>,
+    files: &[PathBuf],
+    mut loaded: Vec<Vec<u8>>,
+    parse: impl Fn(&[Vec<u8>]) -> Result<T, String>,
+) {
+    let mut invalid_since: Option<Instant> = None;
+    loop {
+        thread::sleep(if invalid_since.is_some() {
+            RETRY_INTERVAL
+        } else {
+            POLL_INTERVAL
+        });
+        let Some(inner) = inner.upgrade() else { return };
+        let label = inner.label;
+        let update = read_all(files).and_then(|contents| {
+            if contents == loaded {
+                return Ok(None);
+            }
+            parse(&contents).map(|value| Some((contents, value)))
+        });
+        match update {
+            Ok(update) => {
+                invalid_since = None;
+                let had_error = inner.reload_error.write().take().is_some();
+                if let Some((contents, value)) = update {
+                    loaded = contents;
+                    *inner.current.write() = Arc::new(value);
+                    tracing::info!("{label}: reloaded the changed files");
+                } else if had_error {
+                    tracing::info!("{label}: the files match the loaded ones again");
+                }
+            }
+            Err(reason) => {
+                let since = *invalid_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= INVALID_GRACE_PERIOD
+                    && inner.reload_error.read().as_ref() != Some(&reason)
+                {
+                    tracing::error!(
+                        why = reason,
+                        "{label}: the changed files are invalid; the last valid ones remain in use"
+                    );
+                    *inner.reload_error.write() = Some(reason);
+                }
+            }
+        }
+    }
+}
+
+fn read_all(files: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
+    files.iter().map(|path| read_file(path)).collect()
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+    let display_path = path.display();
+    let read_error = |error| format!("{display_path} cannot be read: {error}");
+    let mut bytes = Vec::new();
+    let limit = limits::RELOADED_FILE_BYTES_MAX as u64;
+    let file = File::open(path).map_err(read_error)?;
+    file.take(limit + 1)
+        .read_to_end(&mut bytes)
+        .map_err(read_error)?;
+    if bytes.len() > limits::RELOADED_FILE_BYTES_MAX {
+        return Err(format!("{display_path} is larger than 1 MiB"));
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,258 @@
+use std::{
+    fmt, mem,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use trellis_api::{
+    Operation as _,
+    fields::parse_id,
+    import::{ImportedMessage, ImportedMessages},
+    routes::ImportMessages,
+};
+use trellis_cli::{client::Client, interrupt::interrupt_flag, output::print};
+
+use super::{
+    client::ServerError,
+    job::Job,
+    progress_file::ProgressFile,
+    report::{Report, duration_text, with_commas},
+    target::{PutOutcome, Target},
+};
+use crate::{
+    exit::{Exit, Failure},
+    progress::Progress,
+};
+
+/// How long a server may be away, or refuse jobs, before a move ends.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+
+/// Between two tries.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Puts jobs into the target and keeps account of them, wherever they come from.
+pub(super) struct Copier {
+    pub(super) progress_file: ProgressFile,
+    pub(super) report: Report,
+    pub(super) progress: Progress,
+    started: Instant,
+    interrupt_flag: Arc<AtomicBool>,
+    /// Since when nothing has been moved because of a server.
+    failing_since: Option<Instant>,
+}
+
+/// Why a move stops here.
+#[derive(Debug)]
+pub(super) enum CopyError {
+    /// For as long as a server is away or refuses jobs.
+    Transient(ServerError),
+    /// For good.
+    Fatal(Failure),
+}
+
+impl From<ServerError> for CopyError {
+    fn from(error: ServerError) -> Self {
+        Self::Transient(error)
+    }
+}
+
+impl From<Failure> for CopyError {
+    fn from(failure: Failure) -> Self {
+        Self::Fatal(failure)
+    }
+}
+
+impl Copier {
+    pub(super) fn new(progress_file: ProgressFile) -> Result<Self, Failure> {
+        Ok(Self {
+            progress_file,
+            report: Report::default(),
+            progress: Progress::new(false),
+            started: Instant::now(),
+            interrupt_flag: interrupt_flag()?,
+            failing_since: None,
+        })
+    }
+
+    /// Copies jobs into the target. Returns why some are not there, if so; those that are stand among the twins of
+    /// `notes`.
+    pub(super) fn copy(
+        &mut self,
+        target: &mut Target,
+        jobs: &[Job],
+    ) -> Result<Option<ServerError>, CopyError> {
+        self.check_interrupted()?;
+        let too_long = |job: &&Job| job.body.len() as u64 > target.body_bytes_max;
+        if let Some(job) = jobs.iter().find(too_long) {
+            let reason = format!(
+                "job {} of {} has {} bytes, but the target accepts only {}: raise body_bytes_max on all target \
+                 nodes (beanstalkd: -z) and run the import again",
+                job.id,
+                job.tube,
+                with_commas(job.body.len() as u64),
+                with_commas(target.body_bytes_max)
+            );
+            return Err(Failure::new(Exit::Failed, reason).into());
+        }
+        self.progress_file.begin_batch(jobs)?;
+        let (outcomes, error) = target.put(jobs);
+        let (mut copied, mut to_bury) = (Vec::new(), Vec::new());
+        for (job, outcome) in jobs.iter().zip(outcomes) {
+            match outcome {
+                PutOutcome::Inserted(new_id) => {
+                    copied.push((job.id, new_id));
+                    if job.buried {
+                        to_bury.push((new_id, job.priority));
+                    }
+                }
+                PutOutcome::Unknown => self
+                    .progress_file
+                    .record_duplicate(job.id, &job.tube, None)?,
+                PutOutcome::NotInserted => {}
+            }
+        }
+        self.progress_file.record_copied(&copied)?;
+        self.progress_file.clear_unconfirmed();
+        target.bury(to_bury.into_iter())?;
+        Ok(error)
+    }
+
+    /// Copies the jobs of one queue through the import route; `messages` has the form of each for that route.
+    pub(super) fn import_messages(
+        &mut self,
+        api: &Client,
+        jobs: &[Job],
+        messages: Vec<ImportedMessage>,
+    ) -> Result<(), Failure> {
+        self.check_interrupted()?;
+        let Some(Job { tube, .. }) = jobs.first() else {
+            return Ok(());
+        };
+        let request = ImportMessages::request(tube.clone(), ImportedMessages { messages });
+        let key = format!("import-{:032x}", rand::random::<u128>());
+        self.progress_file.begin_batch(jobs)?;
+        let mut is_uncertain = false;
+        let response = loop {
+            let error = match api.call_with_key(&request, Some(&key)) {
+                Ok(response) => break response.parse(),
+                Err(error) => error,
+            };
+            is_uncertain |= error.is_uncertain();
+            if !error.is_transient() {
+                break Err(error.failure.context(tube));
+            }
+            if let Err(failure) = self.reconnect(ServerError(error.failure.message), || Ok(())) {
+                break Err(failure);
+            }
+        };
+        let (mut copied, mut rejection) = (Vec::new(), None);
+        for (index, job) in jobs.iter().enumerate() {
+            match response
+                .as_ref()
+                .map(|response| response.messages.get(index))
+            {
+                Ok(result) => {
+                    match result.and_then(|item| parse_id("id", item.id.as_ref()?).ok()) {
+                        Some(new_id) => copied.push((job.id, new_id)),
+                        None => {
+                            let code = result
+                                .and_then(|item| Some(item.code?.name()))
+                                .unwrap_or_default();
+                            rejection.get_or_insert_with(|| {
+                                format!("{tube} refused message {}: {code:?}", job.id)
+                            });
+                        }
+                    }
+                }
+                Err(_) if is_uncertain => {
+                    self.progress_file.record_duplicate(job.id, tube, None)?
+                }
+                Err(_) => {}
+            }
+        }
+        self.progress_file.record_copied(&copied)?;
+        self.progress_file.end_batch()?;
+        response?;
+        rejection.map_or(Ok(()), |reason| Err(Failure::new(Exit::Failed, reason)))
+    }
+
+    /// So many more are where they belong, and about so many are to come.
+    pub(super) fn record_moved(&mut self, jobs: u64, remaining: u64) {
+        self.report.moved += jobs;
+        if jobs > 0 {
+            self.failing_since = None;
+        }
+        let done = self.report.moved;
+        self.progress.update(|elapsed| {
+            let rate = done as f64 / elapsed;
+            let mut line = format!(
+                "{} of {} jobs, {} per second",
+                with_commas(done),
+                with_commas(done + remaining),
+                with_commas(rate as u64)
+            );
+            if rate >= 1.0 {
+                let time = Duration::from_secs_f64(remaining as f64 / rate);
+                line += &format!(", {} remaining", duration_text(time));
+            }
+            line
+        });
+    }
+
+    /// Tries until `connect` succeeds; ends the move if nothing has got on for too long.
+    pub(super) fn reconnect<T>(
+        &mut self,
+        mut last_error: ServerError,
+        mut connect: impl FnMut() -> Result<T, ServerError>,
+    ) -> Result<T, Failure> {
+        let since = *self.failing_since.get_or_insert_with(Instant::now);
+        loop {
+            self.progress.update(|_| format!("waiting: {last_error}"));
+            thread::sleep(RETRY_DELAY);
+            self.check_interrupted()?;
+            if since.elapsed() > OUTAGE_MAX {
+                let last_error = format!("{last_error}; run the import again to continue");
+                return Err(Failure::new(Exit::Temporary, last_error));
+            }
+            match connect() {
+                Ok(connected) => return Ok(connected),
+                Err(error) => last_error = error,
+            }
+        }
+    }
+
+    pub(super) fn check_interrupted(&self) -> Result<(), Failure> {
+        if self.interrupt_flag.load(Ordering::SeqCst) {
+            let reason = "interrupted; run the import again to continue";
+            return Err(Failure::new(Exit::Temporary, reason));
+        }
+        Ok(())
+    }
+
+    /// Prints what came of it.
+    pub(super) fn print_report(
+        mut self,
+        result: Result<(), Failure>,
+        as_json: bool,
+    ) -> Result<(), Failure> {
+        let elapsed = self.started.elapsed();
+        self.report.unfinished = self.progress_file.unfinished();
+        self.report.duplicates = mem::take(&mut self.progress_file).into_duplicates();
+        drop(self.progress);
+        let error = result
+            .as_ref()
+            .err()
+            .map(|failure| failure.message.as_str());
+        let text: &dyn fmt::Display = if as_json {
+            &format!("{:#}\n", self.report.json(elapsed, error))
+        } else {
+            &self.report.text(elapsed)
+        };
+        print(&text.to_string());
+        result
+    }
+}

@@ -1,0 +1,96 @@
+//! Connections to the beanstalkd ports in `--from` and `--to`.
+
+use std::{
+    fmt,
+    io::{self, Read, Write},
+    net::{TcpStream, ToSocketAddrs as _},
+    path::Path,
+    time::Duration,
+};
+
+use trellis_cli::client::addresses;
+
+use crate::args::ImportArgs;
+
+/// How long one address may take to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A server, or several nodes of one cluster.
+#[derive(Clone, Copy)]
+pub(super) struct Endpoint<'a> {
+    /// HOST:PORT or tls:HOST:PORT, separated by commas.
+    list: &'a str,
+    ca: Option<&'a Path>,
+}
+
+pub(super) trait Stream: Read + Write + Send {}
+
+impl<T: Read + Write + Send> Stream for T {}
+
+pub(super) struct Connection {
+    /// HOST:PORT
+    pub(super) address: String,
+    pub(super) stream: Box<dyn Stream>,
+    /// The socket under `stream`, for changing its timeouts.
+    pub(super) socket: TcpStream,
+}
+
+impl<'a> Endpoint<'a> {
+    pub(super) fn new(list: &'a str, args: &'a ImportArgs) -> Self {
+        Self {
+            list,
+            ca: args.credentials.ca.as_deref(),
+        }
+    }
+
+    /// Connects to the first address that accepts. `timeout` applies to each read and write.
+    pub(super) fn connect(self, timeout: Duration) -> Result<Connection, String> {
+        let mut errors = Vec::new();
+        for address in addresses(self.list) {
+            match self.open(address, timeout) {
+                Ok(connection) => return Ok(connection),
+                Err(error) => errors.push(format!("{address}: {error}")),
+            }
+        }
+        Err(match errors.is_empty() {
+            true => "the address is empty".to_owned(),
+            false => errors.join("; "),
+        })
+    }
+
+    fn open(self, address: &str, timeout: Duration) -> io::Result<Connection> {
+        // `tls:11300` is a host named tls.
+        let tls_target = address
+            .strip_prefix("tls:")
+            .and_then(|rest| Some((rest, rest.rsplit_once(':')?.0)));
+        let address = tls_target.map_or(address, |(rest, _)| rest);
+        let mut socket = Err(io::Error::from(io::ErrorKind::AddrNotAvailable));
+        for resolved in address.to_socket_addrs()? {
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&resolved, CONNECT_TIMEOUT));
+        }
+        let socket = socket?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        let plain = socket.try_clone()?;
+        let stream: Box<dyn Stream> = match tls_target {
+            Some((_, host)) => Box::new(trellis_tls::connect_blocking(
+                plain,
+                host.trim_matches(['[', ']']),
+                self.ca,
+            )?),
+            None => Box::new(plain),
+        };
+        Ok(Connection {
+            address: address.to_owned(),
+            stream,
+            socket,
+        })
+    }
+}
+
+impl fmt::Display for Endpoint<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.list.fmt(f)
+    }
+}

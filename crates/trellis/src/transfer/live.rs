@@ -1,0 +1,317 @@
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
+
+use trellis_types::{Seconds, TubeName};
+use trellis_wire::beanstalk::{Reply, Request};
+
+use super::{
+    client::{ServerError, State},
+    copier::{Copier, CopyError},
+    endpoint::Endpoint,
+    job::{Job, PendingMove},
+    progress_file::ProgressFile,
+    report::{job_count_text, print_dry_run},
+    source::{JobCounts, Source, SourceTube},
+    target::Target,
+};
+use crate::{
+    args::ImportArgs,
+    exit::{Exit, Failure},
+};
+
+/// Between two looks at jobs that workers have reserved.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Moves jobs from one running server into another.
+///
+/// A ready job is reserved, put, and deleted when the put is acknowledged. A delayed or buried one is not reserved, since
+/// it would be ready if this process died. If somebody was quicker with the old job its copy is deleted again.
+pub(super) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
+    let unreachable = |error: ServerError| Failure::new(Exit::Unreachable, error.to_string());
+    let from = Endpoint::new(from, args);
+    let mut source = Source::connect(from).map_err(unreachable)?;
+    let mut target = Target::connect(Endpoint::new(&args.to, args)).map_err(unreachable)?;
+    if is_same_server(&mut source, &mut target).map_err(unreachable)? {
+        let reason = format!("{from} and {} are the same server or cluster", args.to);
+        return Err(Failure::new(Exit::Usage, reason));
+    }
+    let tubes = source.tubes(&args.tubes).map_err(unreachable)?;
+    for name in &args.tubes {
+        if !tubes.iter().any(|tube| tube.name == *name) {
+            crate::telemetry::print_error(&format!("{from} has no tube {name}"), None);
+        }
+    }
+    if args.confirm.dry_run {
+        let counts = tubes.into_iter().map(|tube| (tube.name, tube.counts));
+        print_dry_run(counts.collect(), &[], &[], args.json);
+        return Ok(());
+    }
+    let description = format!("import from {from} to {}", args.to);
+    let progress_file = ProgressFile::open(args.progress.as_deref(), &description, false)?;
+    let mut import = LiveImport {
+        args,
+        from,
+        copier: Copier::new(progress_file)?,
+        paused: BTreeSet::new(),
+    };
+    let result = import.run(source, target);
+    let remaining = Source::connect(from).and_then(|mut connection| connection.tubes(&args.tubes));
+    import.copier.report.remaining = remaining.ok().map(|tubes| total_counts(&tubes));
+    import.copier.print_report(result, args.json)
+}
+
+/// What is used on one side is there on the other one.
+fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, ServerError> {
+    let name = target.use_marker_tube()?;
+    Ok(!source.tubes(&[name])?.is_empty())
+}
+
+struct LiveImport<'a> {
+    args: &'a ImportArgs,
+    from: Endpoint<'a>,
+    copier: Copier,
+    /// Tubes that were paused in the new place, too: once, so that whoever ends that pause has the last word.
+    paused: BTreeSet<TubeName>,
+}
+
+impl LiveImport<'_> {
+    fn run(&mut self, mut source: Source, mut target: Target) -> Result<(), Failure> {
+        loop {
+            let error = match self.move_all(&mut source, &mut target) {
+                Ok(()) => return Ok(()),
+                Err(CopyError::Fatal(failure)) => return Err(failure),
+                Err(CopyError::Transient(error)) => error,
+            };
+            // What is reserved there is ready again for workers.
+            drop((source, target));
+            let (from, to) = (self.from, Endpoint::new(&self.args.to, self.args));
+            let connect = || Ok((Source::connect(from)?, Target::connect(to)?));
+            (source, target) = self.copier.reconnect(error, connect)?;
+        }
+    }
+
+    /// Goes round the tubes until all are empty.
+    fn move_all(&mut self, source: &mut Source, target: &mut Target) -> Result<(), CopyError> {
+        self.recover(source, target)?;
+        let mut waiting_since = None;
+        loop {
+            let tubes = source.tubes(&self.args.tubes)?;
+            let mut counts = total_counts(&tubes);
+            if !target.supports_bury {
+                let buried = std::mem::take(&mut counts.buried);
+                if counts.total() == 0 && buried > 0 {
+                    let reason = format!(
+                        "cannot move {}: {} does not support reserve-job. Kick or delete them",
+                        job_count_text(buried),
+                        self.args.to
+                    );
+                    return Err(Failure::new(Exit::Failed, reason).into());
+                }
+            }
+            if counts.total() == 0 {
+                return Ok(());
+            }
+            let before = self.copier.report.moved;
+            let expected_total = before + counts.total();
+            for tube in &tubes {
+                self.move_tube(tube, source, target, expected_total)?;
+            }
+            if self.copier.report.moved > before {
+                waiting_since = None;
+                continue;
+            }
+            self.copier.check_interrupted()?;
+            let since = *waiting_since.get_or_insert_with(Instant::now);
+            if since.elapsed().as_secs() >= self.args.wait {
+                if counts.reserved < counts.total() {
+                    let reason = format!(
+                        "{} could not be moved within {} s ({}): a queue's rate, concurrency or per-key limit may be blocking them. Remove the limit, or increase --wait",
+                        job_count_text(counts.total()),
+                        self.args.wait,
+                        counts.text()
+                    );
+                    return Err(Failure::new(Exit::Temporary, reason).into());
+                }
+                let reason = format!(
+                    "{} reserved by workers for {} s: run the import again later, or increase --wait",
+                    if counts.total() == 1 {
+                        "1 job was".to_owned()
+                    } else {
+                        format!("{} were", job_count_text(counts.total()))
+                    },
+                    self.args.wait
+                );
+                return Err(Failure::new(Exit::Temporary, reason).into());
+            }
+            let reserved = job_count_text(counts.total());
+            self.copier
+                .progress
+                .update(|_| format!("waiting for {reserved} reserved by workers"));
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Moves as many jobs as the tube had when it was counted: others have their turn, too.
+    fn move_tube(
+        &mut self,
+        tube: &SourceTube,
+        source: &mut Source,
+        target: &mut Target,
+        expected_total: u64,
+    ) -> Result<(), CopyError> {
+        let JobCounts {
+            ready,
+            delayed,
+            buried,
+            ..
+        } = tube.counts;
+        let is_paused = tube.pause_remaining > Seconds(0);
+        if is_paused && tube.counts.total() > 0 && self.paused.insert(tube.name.clone()) {
+            target.pause(&tube.name, tube.pause_remaining)?;
+        }
+        let buried = if target.supports_bury { buried } else { 0 };
+        for (count, state) in [
+            (ready, State::Ready),
+            (delayed, State::Delayed),
+            (buried, State::Buried),
+        ] {
+            let mut remaining = count;
+            while remaining > 0 {
+                let found = if state == State::Ready && !is_paused {
+                    source.reserve_ready(&tube.name)?
+                } else {
+                    source.peek_jobs(&tube.name, state)?
+                };
+                if found.is_empty() {
+                    break;
+                }
+                remaining = remaining.saturating_sub(found.len() as u64);
+                self.move_batch(&found, source, target, expected_total)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies jobs, then deletes them where they were.
+    fn move_batch(
+        &mut self,
+        batch: &[Job],
+        source: &mut Source,
+        target: &mut Target,
+        expected_total: u64,
+    ) -> Result<(), CopyError> {
+        let copy_error = self.copier.copy(target, batch)?;
+        let pending_moves = self.copier.progress_file.pending_moves().to_vec();
+        let deletes: Vec<_> = pending_moves
+            .iter()
+            .map(|pending_move| Request::Delete(pending_move.source_id))
+            .collect();
+        let mut replies = Vec::with_capacity(deletes.len());
+        let delete_error = source.client.pipeline_into(&deletes, &mut replies).err();
+        for (pending_move, reply) in pending_moves.iter().zip(&replies) {
+            match reply {
+                Reply::Deleted => {
+                    self.copier
+                        .progress_file
+                        .complete_move(pending_move.source_id);
+                    let remaining = expected_total.saturating_sub(self.copier.report.moved + 1);
+                    self.copier.record_moved(1, remaining);
+                }
+                Reply::NotFound => self.delete_copy(pending_move, target)?,
+                other => return Err(source.client.unexpected("delete", other).into()),
+            }
+        }
+        if let Some(delete_error) = delete_error.or(copy_error) {
+            return Err(delete_error.into());
+        }
+        self.copier.progress_file.end_batch()?;
+        Ok(())
+    }
+
+    /// Somebody else has the old job, or has done it: the copy must go.
+    fn delete_copy(
+        &mut self,
+        pending_move: &PendingMove,
+        target: &mut Target,
+    ) -> Result<(), CopyError> {
+        let progress_file = &mut self.copier.progress_file;
+        if target.client.delete(pending_move.target_id)? {
+            progress_file.record_copy_deleted(pending_move.source_id)?;
+        } else {
+            progress_file.record_duplicate(
+                pending_move.source_id,
+                &pending_move.tube,
+                Some(pending_move.target_id),
+            )?;
+            progress_file.complete_move(pending_move.source_id);
+        }
+        Ok(())
+    }
+
+    /// After a connection, or an earlier run, has broken off: sees to it that what was under way is in one place.
+    fn recover(&mut self, source: &mut Source, target: &mut Target) -> Result<(), CopyError> {
+        for (source_id, tube) in self.copier.progress_file.unconfirmed().to_vec() {
+            self.copier
+                .progress_file
+                .record_duplicate(source_id, &tube, None)?;
+        }
+        for pending_move in self.copier.progress_file.pending_moves().to_vec() {
+            self.recover_move(&pending_move, source, target)?;
+            self.copier
+                .progress_file
+                .complete_move(pending_move.source_id);
+        }
+        self.copier.progress_file.end_batch()?;
+        Ok(())
+    }
+
+    /// A server that has lost its jobs gives their ids to others, so nothing is deleted here that hasn't an equal on the
+    /// other side.
+    fn recover_move(
+        &mut self,
+        pending_move: &PendingMove,
+        source: &mut Source,
+        target: &mut Target,
+    ) -> Result<(), CopyError> {
+        let original = source.client.tube_and_body(pending_move.source_id)?;
+        if let Some(priority) = target.pending_bury_priority(pending_move.target_id)? {
+            if original.is_some() {
+                target.client.delete(pending_move.target_id)?;
+                self.copier
+                    .progress_file
+                    .record_copy_deleted(pending_move.source_id)?;
+                return Ok(());
+            }
+            target.bury([(pending_move.target_id, priority)].into_iter())?;
+        }
+        let copy = target.client.tube_and_body(pending_move.target_id)?;
+        if original.is_some() && original == copy {
+            if source.client.delete(pending_move.source_id)? {
+                self.copier.record_moved(1, 0);
+                return Ok(());
+            }
+            return self.delete_copy(pending_move, target);
+        }
+        if original.is_none() {
+            self.copier.record_moved(1, 0);
+        }
+        // Done there, or done here: nobody can tell whether only once.
+        self.copier.progress_file.record_duplicate(
+            pending_move.source_id,
+            &pending_move.tube,
+            Some(pending_move.target_id),
+        )?;
+        Ok(())
+    }
+}
+
+fn total_counts(tubes: &[SourceTube]) -> JobCounts {
+    let mut total = JobCounts::default();
+    for tube in tubes {
+        total += tube.counts;
+    }
+    total
+}

@@ -1,0 +1,211 @@
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+use trellis_cli::output::print;
+use trellis_types::TubeName;
+
+use super::{progress_file::PossibleDuplicates, restore::LIMIT_SETTINGS, source::JobCounts};
+
+/// Tubes that a dry run lists.
+const LISTED_TUBES_MAX: usize = 50;
+
+/// What came of it: for people and for programs.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    pub moved: u64,
+    pub duplicates: PossibleDuplicates,
+    /// What is left where the jobs came from; `None` if nobody could be asked.
+    pub remaining: Option<JobCounts>,
+    /// What could not be read.
+    pub damages: Vec<String>,
+    /// How the result differs from the source.
+    pub losses: Vec<String>,
+    /// Queues that were created.
+    pub created: Vec<String>,
+    /// Those of them that are paused.
+    pub paused: Vec<String>,
+    /// Queues that may lack some of their settings.
+    pub unfinished: Vec<String>,
+}
+
+impl Report {
+    pub(super) fn json(&self, elapsed: Duration, error: Option<&str>) -> Value {
+        let duplicates = self
+            .duplicates
+            .iter()
+            .map(|(source_id, (tube, target_id))| json!({ "job": source_id, "tube": tube.as_str(), "new_job": target_id }));
+        json!({
+            "moved": self.moved,
+            "doubled": duplicates.collect::<Vec<_>>(),
+            "left": self.remaining.map(JobCounts::json),
+            "damaged": self.damages,
+            "lost": self.losses,
+            "created": self.created,
+            "paused": self.paused,
+            "unfinished": self.unfinished,
+            "seconds": elapsed.as_secs_f64(),
+            "error": error,
+        })
+    }
+
+    pub(super) fn text(&self, elapsed: Duration) -> String {
+        let mut text = format!(
+            "{} moved in {}\n",
+            job_count_text(self.moved),
+            duration_text(elapsed)
+        );
+        match self.remaining {
+            Some(remaining) if remaining.total() > 0 => {
+                text += &format!(
+                    "{} left: {}\n",
+                    job_count_text(remaining.total()),
+                    remaining.text()
+                );
+            }
+            Some(_) => text += "no jobs left\n",
+            None => {
+                text += "the number of remaining jobs is unknown: the source does not respond\n"
+            }
+        }
+        for queue in &self.created {
+            text += &format!("created queue {queue}\n");
+        }
+        for queue in &self.paused {
+            text +=
+                &format!("{queue} is paused: `trellis queues resume {queue}` starts deliveries\n");
+        }
+        for queue in &self.unfinished {
+            text += &format!(
+                "{queue} is incomplete: {} are restored last\n",
+                LIMIT_SETTINGS.join(", ")
+            );
+        }
+        if !self.duplicates.is_empty() {
+            text += &format!(
+                "{} may be duplicated or processed twice: they were being moved when a connection or an import was \
+                 interrupted, or when a worker reserved them\n",
+                job_count_text(self.duplicates.len() as u64)
+            );
+        }
+        for (source_id, (tube, target_id)) in &self.duplicates {
+            text += &format!("  {source_id} of {tube}");
+            match target_id {
+                Some(target_id) => text += &format!(", new ID {target_id}\n"),
+                None => text += "\n",
+            }
+        }
+        text
+    }
+}
+
+impl JobCounts {
+    pub(super) fn json(self) -> Value {
+        json!({
+            "ready": self.ready,
+            "delayed": self.delayed,
+            "buried": self.buried,
+            "reserved": self.reserved,
+        })
+    }
+
+    /// Those that are not 0.
+    pub(super) fn text(self) -> String {
+        let named = [
+            (self.ready, "ready"),
+            (self.delayed, "delayed"),
+            (self.buried, "buried"),
+            (self.reserved, "reserved by workers"),
+        ];
+        let nonzero = named.iter().filter(|(count, _)| *count > 0);
+        let texts: Vec<_> = nonzero
+            .map(|(count, name)| format!("{} {name}", with_commas(*count)))
+            .collect();
+        texts.join(", ")
+    }
+}
+
+/// Prints what a dry run has found.
+pub(super) fn print_dry_run(
+    mut tubes: Vec<(TubeName, JobCounts)>,
+    damages: &[String],
+    losses: &[String],
+    as_json: bool,
+) {
+    tubes.retain(|(_, counts)| counts.total() > 0);
+    let mut total = JobCounts::default();
+    for (_, counts) in &tubes {
+        total += *counts;
+    }
+    if as_json {
+        let by_name = tubes
+            .iter()
+            .map(|(name, counts)| (name.to_string(), counts.json()));
+        let summary = json!({
+            "would_move": total.total(),
+            "jobs": total.json(),
+            "tubes": by_name.collect::<Map<_, _>>(),
+            "damaged": damages,
+            "lost": losses,
+        });
+        print(&format!("{summary:#}\n"));
+        return;
+    }
+    tubes.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.total()));
+    let mut text = String::new();
+    for (name, counts) in tubes.iter().take(LISTED_TUBES_MAX) {
+        text += &format!("{name}: {}\n", counts.text());
+    }
+    if tubes.len() > LISTED_TUBES_MAX {
+        let more = (tubes.len() - LISTED_TUBES_MAX) as u64;
+        text += &format!("and {} more tubes\n", with_commas(more));
+    }
+    print(&format!(
+        "{text}{} would be moved\n",
+        job_count_text(total.total())
+    ));
+}
+
+/// `1 job`, `12,000 jobs`
+pub(super) fn job_count_text(count: u64) -> String {
+    format!(
+        "{} {}",
+        with_commas(count),
+        if count == 1 { "job" } else { "jobs" }
+    )
+}
+
+/// `12,000`
+pub(super) fn with_commas(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::with_capacity(digits.len() * 4 / 3 + 1);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// `0.2 s`, `17 s`, `3 min`, `2 h`
+pub(super) fn duration_text(time: Duration) -> String {
+    match time.as_secs() {
+        0..=9 => format!("{:.1} s", time.as_secs_f64()),
+        short @ 10..=119 => format!("{short} s"),
+        long @ 120..=7_199 => format!("{} min", long / 60),
+        longer => format!("{} h", longer / 3_600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_readable() {
+        let shown = [0, 999, 1_000, 1_234_567].map(with_commas);
+        assert_eq!(shown, ["0", "999", "1,000", "1,234,567"]);
+        let times = [1, 17, 180, 7_200].map(|s| duration_text(Duration::from_secs(s)));
+        assert_eq!(times, ["1.0 s", "17 s", "3 min", "2 h"]);
+    }
+}

@@ -1,0 +1,147 @@
+//! Jobs of a cluster's state as beanstalkd's log has them, and back. What both know stays as it is.
+
+use trellis_queue::{JobRow, JobState, TubeId};
+use trellis_types::{JobId, Seconds, Timestamp};
+use trellis_wire::binlog::{Header, State};
+
+const NANOS_PER_MS: u64 = 1_000_000;
+const NANOS_PER_SECOND: u64 = 1_000 * NANOS_PER_MS;
+
+/// A moment of cluster time, and the wall clock at that moment, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClockPair {
+    pub cluster: Timestamp,
+    pub wall: u64,
+}
+
+impl ClockPair {
+    /// A cluster time in milliseconds since 1970.
+    pub(super) fn wall_ms(self, at: Timestamp) -> u64 {
+        self.wall_ns(at) / NANOS_PER_MS
+    }
+
+    fn wall_ns(self, at: Timestamp) -> u64 {
+        let since = at.ms_since(self.cluster);
+        let before = self.cluster.ms_since(at);
+        let ms = self.wall.saturating_add(since).saturating_sub(before);
+        ms.saturating_mul(NANOS_PER_MS)
+    }
+}
+
+/// As a restarted beanstalkd would have it: what was reserved is ready.
+pub(super) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
+    let (state, deadline_ns) = match job.state {
+        JobState::Ready | JobState::Reserved { .. } => (State::Ready, 0),
+        JobState::Delayed { until } => (State::Delayed, clock.wall_ns(until)),
+        JobState::Buried { .. } => (State::Buried, 0),
+    };
+    Header {
+        job: job.id,
+        priority: job.priority,
+        delay_ns: u64::from(job.delay.0) * NANOS_PER_SECOND,
+        ttr_ns: u64::from(job.ttr.0.max(1)) * NANOS_PER_SECOND,
+        body_bytes: job.body_bytes.saturating_sub(job.trailer_bytes),
+        // No job is of 1970.
+        created_ns: clock.wall_ns(job.created).max(1),
+        deadline_ns,
+        reserves: job.reserves.saturating_sub(job.undelivered),
+        timeouts: job.timeouts,
+        releases: job.releases,
+        buries: job.buries,
+        kicks: job.kicks,
+        state,
+    }
+}
+
+/// What a job needs besides its header to stand in a cluster's state.
+pub(super) struct JobRowExtras {
+    pub id: JobId,
+    pub tube: TubeId,
+    /// Orders burials.
+    pub sequence: u64,
+    pub body_crc: u32,
+}
+
+/// As a cluster whose time is `now`, in milliseconds since 1970, would have it.
+pub(super) fn to_job_row(header: &Header, extras: &JobRowExtras, now: Timestamp) -> JobRow {
+    let seconds = |ns: u64| Seconds(u32::try_from(ns / NANOS_PER_SECOND).unwrap_or(u32::MAX));
+    let until = Timestamp(header.deadline_ns.div_ceil(NANOS_PER_MS));
+    JobRow {
+        worker: None,
+        id: extras.id,
+        order: extras.id.0,
+        tube: extras.tube,
+        priority: header.priority,
+        delay: seconds(header.delay_ns),
+        ttr: seconds(header.ttr_ns),
+        created: Timestamp(header.created_ns / NANOS_PER_MS).min(now),
+        state: match header.state {
+            State::Buried => JobState::Buried {
+                sequence: extras.sequence,
+            },
+            State::Delayed if until > now => JobState::Delayed { until },
+            State::Delayed | State::Ready | State::Deleted => JobState::Ready,
+        },
+        reserves: header.reserves,
+        undelivered: 0,
+        timeouts: header.timeouts,
+        releases: header.releases,
+        buries: header.buries,
+        kicks: header.kicks,
+        body_bytes: header.body_bytes,
+        body_crc: extras.body_crc,
+        trailer_bytes: 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_types::Priority;
+
+    use super::*;
+
+    #[test]
+    fn a_job_survives_a_round_trip_between_header_and_row() {
+        let now = Timestamp(1_700_000_000_000);
+        let extras = JobRowExtras {
+            id: JobId(7),
+            tube: TubeId(3),
+            sequence: 9,
+            body_crc: 42,
+        };
+        for state in [State::Ready, State::Buried, State::Delayed] {
+            let deadline = match state {
+                State::Delayed => (now.0 + 90_000) * NANOS_PER_MS,
+                _ => 0,
+            };
+            let header = Header {
+                job: JobId(7),
+                priority: Priority(5),
+                delay_ns: 100 * NANOS_PER_SECOND,
+                ttr_ns: 60 * NANOS_PER_SECOND,
+                body_bytes: 4,
+                created_ns: (now.0 - 10_000) * NANOS_PER_MS,
+                deadline_ns: deadline,
+                reserves: 1,
+                timeouts: 2,
+                releases: 3,
+                buries: 4,
+                kicks: 5,
+                state,
+            };
+            let row = to_job_row(&header, &extras, now);
+            let same = ClockPair {
+                cluster: now,
+                wall: now.0,
+            };
+            assert_eq!(to_binlog_header(&row, same), header);
+            // A cluster's time may be any other, as long as the wall clock beside it is known.
+            let ahead = ClockPair {
+                cluster: now,
+                wall: now.0 + 500,
+            };
+            let shifted = to_binlog_header(&row, ahead);
+            assert_eq!(shifted.created_ns, header.created_ns + 500 * NANOS_PER_MS);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+use serde::Serialize;
+
+use super::load_spec::LoadSpec;
+use super::peer::Peer;
+use crate::disk;
+use crate::measurement::{Latency, RunResult};
+use crate::pair::median_by;
+use crate::table;
+
+/// A peer and Trellis in turn under one load.
+#[derive(Debug, Serialize)]
+pub(crate) struct PeerResult {
+    #[serde(serialize_with = "as_text")]
+    pub(crate) task: LoadSpec,
+    pub(crate) peer: Peer,
+    /// The disk just before.
+    pub(crate) disk: disk::SyncLatency,
+    pub(crate) of_peer: Vec<RunResult>,
+    pub(crate) of_trellis: Vec<RunResult>,
+    /// CPU that each used while the other was loaded, in cores.
+    pub(crate) idle_peer_cores: f64,
+    pub(crate) idle_trellis_cores: f64,
+    /// Calls that make data durable, per 1,000 operations, of all processes; `None` if it was not counted.
+    pub(crate) syncs_of_peer: Option<f64>,
+    pub(crate) syncs_of_trellis: Option<f64>,
+    pub(crate) trellis_nodes: u16,
+}
+
+impl PeerResult {
+    /// Nothing measured yet.
+    pub(crate) fn new(
+        spec: LoadSpec,
+        peer: Peer,
+        disk: disk::SyncLatency,
+        trellis_nodes: u16,
+    ) -> Self {
+        Self {
+            task: spec,
+            peer,
+            disk,
+            of_peer: Vec::new(),
+            of_trellis: Vec::new(),
+            idle_peer_cores: f64::NAN,
+            idle_trellis_cores: f64::NAN,
+            syncs_of_peer: None,
+            syncs_of_trellis: None,
+            trellis_nodes,
+        }
+    }
+
+    /// True if no operation failed.
+    pub(crate) fn succeeded(&self) -> bool {
+        self.of_peer
+            .iter()
+            .chain(&self.of_trellis)
+            .all(|round| round.failed == 0)
+    }
+
+    /// Trellis' rate to the peer's: the median over the pairs of rounds. `None` if an operation failed.
+    pub(crate) fn ratio(&self) -> Option<f64> {
+        let mut ratios: Vec<f64> = self
+            .of_peer
+            .iter()
+            .zip(&self.of_trellis)
+            .map(|(peer, trellis)| trellis.per_second / peer.per_second)
+            .collect();
+        ratios.sort_by(f64::total_cmp);
+        let median = ratios.get(ratios.len().saturating_sub(1) / 2).copied();
+        median.filter(|_| self.succeeded())
+    }
+
+    pub(crate) fn trellis_p50(&self) -> f64 {
+        median_by(&self.of_trellis, |round| {
+            table::main_latency(round).map_or(f64::NAN, |round| round.p50_us)
+        })
+    }
+
+    pub(crate) fn trellis_put_p50(&self) -> f64 {
+        median_by(&self.of_trellis, |round| {
+            round
+                .latency
+                .get("put")
+                .map_or(f64::NAN, |round| round.p50_us)
+        })
+    }
+
+    pub(crate) fn trellis_syncs_per_node(&self) -> Option<f64> {
+        Some(self.syncs_of_trellis? / f64::from(self.trellis_nodes))
+    }
+}
+
+/// One server's line of the table.
+pub(crate) fn table_row(
+    result: &PeerResult,
+    name: &str,
+    rounds: &[RunResult],
+    syncs: Option<f64>,
+    ratio: String,
+) -> Vec<String> {
+    let failed: u64 = rounds.iter().map(|value| value.failed).sum();
+    if failed > 0 {
+        let mut row = vec![result.task.to_string(), name.to_owned()];
+        row.push(format!("{failed} FAILED"));
+        return row;
+    }
+    let latency = |metric: fn(&Latency) -> f64| {
+        table::format_micros(median_by(rounds, |value| {
+            table::main_latency(value).map_or(f64::NAN, metric)
+        }))
+    };
+    let cpu_per_thousand = |value: &RunResult| {
+        let cores = value.server_cpu_cores.unwrap_or(f64::NAN);
+        cores * value.seconds / value.operations as f64 * 1000.0
+    };
+    let rss = |value: &RunResult| {
+        value
+            .server_rss_bytes
+            .map_or(f64::NAN, |bytes| bytes as f64)
+    };
+    vec![
+        result.task.to_string(),
+        name.to_owned(),
+        format!("{:.0}", median_by(rounds, |value| value.per_second)),
+        ratio,
+        latency(|value| value.p50_us),
+        latency(|value| value.p99_us),
+        latency(|value| value.p999_us),
+        syncs.map_or_else(|| "-".to_owned(), |value| format!("{value:.1}")),
+        format!("{:.3} s", median_by(rounds, cpu_per_thousand)),
+        format!("{:.0} MiB", median_by(rounds, rss) / f64::from(1 << 20)),
+        format!("{:.0} %", 100.0 * client_cpu_cores(rounds)),
+        format!(
+            "{} / {}",
+            table::format_micros(result.disk.p50_us),
+            table::format_micros(result.disk.p99_us)
+        ),
+        format!("{:.1}", median_by(rounds, |value| value.load_average)),
+    ]
+}
+
+/// How much of a core the client's busiest thread took.
+pub(crate) fn client_cpu_cores(rounds: &[RunResult]) -> f64 {
+    median_by(rounds, |round| {
+        round.own_cpu_by_thread.iter().copied().fold(0.0, f64::max)
+    })
+}
+
+/// What [`row`] is under.
+pub(crate) const HEADER: &[&str] = &[
+    "load",
+    "server",
+    "per second",
+    "Trellis is",
+    "p50",
+    "p99",
+    "p99.9",
+    "fsyncs per 1,000",
+    "CPU per 1,000",
+    "RSS",
+    "client thread",
+    "fdatasync p50 / p99",
+    "load average",
+];
+
+fn as_text<S: serde::Serializer>(spec: &LoadSpec, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(spec)
+}

@@ -1,0 +1,108 @@
+//! What Trellis means to reach beside each peer, and whether it did.
+
+use super::load_spec::LoadSpec;
+use super::peer::Peer;
+use super::result::PeerResult;
+use crate::plan::Mix;
+use crate::table;
+
+/// The least that Trellis' rate may be of the peer's, under a load.
+const RATE_TARGETS: &[(&str, Peer, f64)] = &[
+    ("put:256", Peer::Beanstalkd, 1.0),
+    ("put:256", Peer::BeanstalkdF0, 10.0),
+    ("put:256", Peer::Etcd, 5.0),
+    ("put:256", Peer::Redis, 2.0),
+    ("put:256", Peer::Rabbitmq, 3.0),
+    ("put:256", Peer::NatsAlways, 5.0),
+    ("cycle:256", Peer::Beanstalkd, 0.8),
+    ("put:1:1000", Peer::Beanstalkd, 0.5),
+];
+
+/// fsyncs of one node per 1,000 puts at 256 connections.
+const SYNCS_MAX: f64 = 16.0;
+/// How much longer than the put itself a delivery to a waiting worker may take.
+const DELIVERY_RATIO_MAX: f64 = 1.3;
+
+/// What Trellis is to reach beside `peer`.
+pub(crate) fn rate_target(spec: LoadSpec, peer: Peer) -> Option<f64> {
+    let name = spec.to_string();
+    RATE_TARGETS
+        .iter()
+        .find(|(load, other, _)| *load == name && *other == peer)
+        .map(|(_, _, target)| *target)
+}
+
+/// One line for each bar that was measured.
+pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for result in results {
+        if let (Some(target), Some(ratio)) = (rate_target(result.task, result.peer), result.ratio())
+        {
+            lines.push(format_verdict(
+                ratio >= target,
+                &format!(
+                    "{}: {ratio:.2} × {} (bar: at least {target:.1})",
+                    result.task,
+                    result.peer.title()
+                ),
+            ));
+        }
+    }
+    // The rest is of Trellis alone: the first time that it was measured under the load, of however many.
+    let find_result = |name: &str| {
+        results
+            .iter()
+            .find(|candidate| candidate.task.to_string() == name && candidate.succeeded())
+    };
+    if let Some(result) = find_result("put:1") {
+        let p50 = result.trellis_p50();
+        let disk = result.disk.p50_us;
+        let target = 2.0 * disk + 1500.0;
+        lines.push(format_verdict(
+            p50 <= target,
+            &format!(
+                "put:1: p50 {} (bar: at most 2 × fdatasync p50 + 1.5 ms = {})",
+                table::format_micros(p50),
+                table::format_micros(target)
+            ),
+        ));
+    }
+    for result in results
+        .iter()
+        .filter(|candidate| {
+            candidate.task.mix == Mix::Delivery
+                && candidate.task.connections == 1
+                && candidate.succeeded()
+        })
+        .take(1)
+    {
+        let (put, delivery) = (result.trellis_put_p50(), result.trellis_p50());
+        let ratio = delivery / put;
+        lines.push(format_verdict(
+            ratio <= DELIVERY_RATIO_MAX,
+            &format!(
+                "{}: put → delivered p50 {} = {ratio:.2} × put p50 (bar: at most {DELIVERY_RATIO_MAX})",
+                result.task,
+                table::format_micros(delivery)
+            ),
+        ));
+    }
+    if let Some(syncs) =
+        find_result("put:256").and_then(|candidate| candidate.trellis_syncs_per_node())
+    {
+        lines.push(format_verdict(
+            syncs <= SYNCS_MAX,
+            &format!(
+                "put:256: {syncs:.1} fsyncs of a node per 1,000 puts (bar: at most {SYNCS_MAX})"
+            ),
+        ));
+    }
+    lines
+}
+
+fn format_verdict(is_met: bool, description: &str) -> String {
+    format!(
+        "{} {description}",
+        if is_met { "holds      " } else { "FALLS SHORT" }
+    )
+}

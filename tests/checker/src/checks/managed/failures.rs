@@ -1,0 +1,235 @@
+//! M2 and M8: which deliveries count as failures.
+//!
+//! Consumers never give up on a pending request and settle well within their time, so every failure that they did not
+//! choose is the cluster's. That includes deliveries that no consumer saw.
+
+use super::{
+    add_coverage,
+    trace::{DeliveryTrace, MessageTrace, ScenarioTrace},
+};
+use crate::{
+    Coverage, Finding, Invariant,
+    history::{Nanos, NodeEvent, SECOND},
+    workload::scenario::{Action, LONG_TIMEOUT_S, Operation, TIMEOUT_S},
+};
+
+/// Faults of the clients' network. To a healthy cluster they look like failures of the worker.
+const CLIENT_FAULTS: [u32; 2] = [16, 19];
+/// How long after such a fault a delivery that it delayed can still begin.
+const CLIENT_RECOVERY: Nanos = 5 * SECOND;
+/// The latest verdict on an abandoned delivery.
+const TIMEOUT_DETECTION_MAX: Nanos = (LONG_TIMEOUT_S as u64 + 4) * SECOND;
+/// How far a receiver's and a node's order of responses may differ.
+const REORDERING_MAX: Nanos = SECOND;
+
+fn may_count_as_failure(
+    trace: &ScenarioTrace<'_>,
+    message: &MessageTrace<'_>,
+    observed: &DeliveryTrace<'_>,
+    as_of: Nanos,
+) -> bool {
+    match observed.action.filter(|(time, _)| *time <= as_of) {
+        Some((_, Action::Fail | Action::Crash)) => true,
+        Some((_, Action::Abandon)) => !granting_node_died(trace, observed),
+        Some((_, Action::Unavailable)) if trace.scenario.no_grace => true,
+        Some((time, Action::Unavailable)) => {
+            let earlier = message
+                .deliveries
+                .iter()
+                .map(|other| other.received_at)
+                .filter(|other| *other < observed.received_at);
+            let window = earlier
+                .max()
+                .unwrap_or(observed.received_at)
+                .saturating_sub(REORDERING_MAX)..time + REORDERING_MAX;
+            let mut responses = trace.deliveries().filter_map(|(_, other)| other.action);
+            responses.any(|(time, action)| action != Action::Unavailable && window.contains(&time))
+        }
+        _ => false,
+    }
+}
+
+/// Whether the granting node died while the delivery was certainly still running.
+fn granting_node_died(trace: &ScenarioTrace<'_>, observed: &DeliveryTrace<'_>) -> bool {
+    let timeout = observed.delivery.timeout_s.unwrap_or(TIMEOUT_S);
+    let running = observed.received_at
+        ..observed.delivery.from + u64::from(timeout) * SECOND - trace.early_tolerance();
+    trace.run.node_events.iter().any(|(time, node, event)| {
+        *event == NodeEvent::Killed
+            && running.contains(time)
+            && observed.delivery.node.as_ref() == Some(node)
+    })
+}
+
+fn must_count_as_failure(
+    trace: &ScenarioTrace<'_>,
+    message: &MessageTrace<'_>,
+    observed: &DeliveryTrace<'_>,
+) -> bool {
+    let all_faults_known = trace
+        .run
+        .header
+        .managed
+        .is_some_and(|load| load.all_faults_known);
+    let healthy = || {
+        all_faults_known
+            && trace.run.is_fault_free(
+                message.send_started_at,
+                observed.received_at + TIMEOUT_DETECTION_MAX,
+            )
+    };
+    // A late response of a replaced consumer is ignored.
+    let replaced = matches!(trace.scenario.operation, Some(Operation::Replace(_)));
+    match observed.action {
+        // The circuit breaker may spare the messages of a busy queue, and those that follow an outage.
+        Some((_, Action::Fail)) if observed.delivery.consumer.is_webhook() => {
+            trace.scenario.messages.len() == 1 && trace.scenario.outage.is_none() && healthy()
+        }
+        Some((_, Action::Unavailable)) => trace.scenario.no_grace && !replaced && healthy(),
+        Some((_, Action::Fail)) => observed.confirmed_at.is_some(),
+        Some((_, Action::Abandon | Action::Crash)) => healthy(),
+        _ => false,
+    }
+}
+
+/// The most failures that these deliveries can have cost a message.
+fn failures_max(
+    trace: &ScenarioTrace<'_>,
+    message: &MessageTrace<'_>,
+    deliveries: &[DeliveryTrace<'_>],
+    as_of: Nanos,
+) -> u64 {
+    let until = message.done_at().map_or(as_of, |done| done.min(as_of));
+    if trace.run.had_fault(
+        &CLIENT_FAULTS,
+        message.send_started_at.saturating_sub(CLIENT_RECOVERY),
+        until,
+    ) {
+        return u32::MAX.into();
+    }
+    deliveries
+        .iter()
+        .filter(|observed| may_count_as_failure(trace, message, observed, as_of))
+        .count() as u64
+}
+
+/// Whether these deliveries can have killed the message.
+pub(super) fn may_be_dead(
+    trace: &ScenarioTrace<'_>,
+    message: &MessageTrace<'_>,
+    deliveries: &[DeliveryTrace<'_>],
+    as_of: Nanos,
+) -> bool {
+    deliveries
+        .iter()
+        .any(|observed| observed.has_action(Action::Reject, as_of))
+        || failures_max(trace, message, deliveries, as_of) > trace.scenario.max_retries.into()
+}
+
+/// The cluster counts no more failures than consumers caused.
+pub(super) fn check_upper_bound(
+    trace: &ScenarioTrace<'_>,
+    coverage: &mut Coverage,
+) -> Result<(), Finding> {
+    let invariant = trace
+        .scenario
+        .outage
+        .map_or(Invariant::M2, |_| Invariant::M5);
+    let interrupted = |message: &&MessageTrace<'_>| {
+        let mut deliveries = message.deliveries.iter().zip(1..);
+        message.deliveries.is_empty()
+            || deliveries.any(|(observed, nth)| {
+                observed.confirmed_at.is_none() || observed.delivery.attempt > Some(nth)
+            })
+    };
+    for (message, observed) in trace.deliveries() {
+        let Some(failures) = observed.delivery.failures else {
+            continue;
+        };
+        add_coverage(coverage, "failure counts checked", 1);
+        let allowed = failures_max(trace, message, &message.deliveries, observed.received_at);
+        if u64::from(failures) > allowed {
+            let description =
+                format!("a message has {failures} failures; consumers caused at most {allowed}");
+            return trace.violation(invariant, observed.received_at, &description, &[message]);
+        }
+    }
+    for (time, counters) in trace.counters() {
+        let allowed: u64 = trace
+            .messages
+            .iter()
+            .map(|message| failures_max(trace, message, &message.deliveries, time))
+            .sum();
+        if counters.failed > allowed {
+            let description = format!(
+                "{} failures were counted; consumers caused at most {allowed}",
+                counters.failed
+            );
+            let suspects: Vec<_> = trace.messages.iter().filter(interrupted).collect();
+            return trace.violation(invariant, time, &description, &suspects);
+        }
+    }
+    Ok(())
+}
+
+/// Failures of consumers on a healthy cluster are counted and use up the retries.
+pub(super) fn check_lower_bound(
+    trace: &ScenarioTrace<'_>,
+    coverage: &mut Coverage,
+) -> Result<(), Finding> {
+    let Some((time, counters, _)) = trace.audit() else {
+        return Ok(());
+    };
+    let attempts_max = trace.scenario.max_retries as usize + 1;
+    let attempts_max = match trace.scenario.operation {
+        Some(Operation::Redrive) => 2 * attempts_max,
+        Some(Operation::Settings) => attempts_max + 1,
+        _ => attempts_max,
+    };
+    let (mut total, mut failed) = (0, Vec::new());
+    // A send with an unknown outcome may be processed after the counters were read.
+    for message in trace
+        .messages
+        .iter()
+        .filter(|message| message.acknowledged_at.is_some())
+    {
+        let certain_failures: Vec<_> = message
+            .deliveries
+            .iter()
+            .filter(|observed| must_count_as_failure(trace, message, observed))
+            .collect();
+        let unreported = certain_failures.iter().filter(|observed| {
+            observed.has_action(Action::Abandon, time) || observed.has_action(Action::Crash, time)
+        });
+        add_coverage(
+            coverage,
+            "timeouts and crashes that had to count",
+            unreported.count(),
+        );
+        let outlived = |last: &&DeliveryTrace<'_>| {
+            certain_failures.len() > attempts_max
+                || message
+                    .deliveries
+                    .iter()
+                    .any(|observed| observed.delivery.from > last.received_at)
+        };
+        if certain_failures.get(attempts_max - 1).is_some_and(outlived) {
+            return trace.violation(
+                Invariant::M8,
+                time,
+                "a message outlived its retries",
+                &[message],
+            );
+        }
+        total += certain_failures.len() as u64;
+        failed.extend(certain_failures.first().map(|_| message));
+    }
+    if counters.failed < total {
+        let description = format!(
+            "{} failures were counted; consumers caused at least {total}",
+            counters.failed
+        );
+        return trace.violation(Invariant::M8, time, &description, &failed);
+    }
+    Ok(())
+}

@@ -1,0 +1,189 @@
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use trellis_types::{JobId, Priority, Seconds, TubeName};
+
+use super::Step;
+use crate::history::{Body, Call, ProbeTubes, Reply};
+
+/// How long who waits waits, in seconds: past the time after which he looks again by himself.
+const RESERVE_TIMEOUT: Seconds = Seconds(6);
+
+/// How long a job is a worker's.
+const TTR: Seconds = Seconds(8);
+
+/// Of all jobs here.
+const PRIORITY: Priority = Priority(1);
+
+/// What one client does all the time. In a busy workload workers hardly ever wait, keep no job for long, and
+/// rarely know what they must find; these do.
+#[derive(Clone, Debug)]
+enum Role {
+    /// Puts a job whenever there is none.
+    Producer,
+    /// Waits for one and deletes it.
+    Waiter,
+    /// Puts one job into the first tube, and takes it and gives it back: it is there whenever he asks.
+    Poller,
+    /// Keeps a job for a while.
+    SlowWorker,
+}
+
+#[derive(Debug)]
+pub(super) struct ProbeClient {
+    role: Role,
+    tubes: Vec<TubeName>,
+    random: StdRng,
+    number: u32,
+    puts: u64,
+    reserved: Option<JobId>,
+    /// What is done with a job before it is deleted.
+    steps_left: u32,
+    next_tube: Option<TubeName>,
+    just_slept: bool,
+}
+
+impl ProbeClient {
+    /// How many play, if there are such tubes.
+    pub(super) const CLIENTS: u32 = 12;
+
+    pub(super) fn new(seed: u64, probe_tubes: &ProbeTubes, number: u32) -> Self {
+        let (role, tubes) = match number {
+            0 => (Role::Producer, &probe_tubes.waited),
+            1 => (Role::Waiter, &probe_tubes.waited),
+            2 => (Role::Producer, &probe_tubes.moving),
+            3 | 4 => (Role::Waiter, &probe_tubes.moving),
+            5 => (Role::Poller, &probe_tubes.doubted[0]),
+            8 => (Role::Poller, &probe_tubes.doubted[1]),
+            _ => (Role::SlowWorker, &probe_tubes.kept),
+        };
+        Self {
+            role,
+            tubes: tubes.clone(),
+            random: StdRng::seed_from_u64(seed.wrapping_add(number.into())),
+            number,
+            puts: 0,
+            reserved: None,
+            steps_left: 0,
+            next_tube: None,
+            just_slept: false,
+        }
+    }
+
+    pub(super) fn next(&mut self, last_reply: Option<&Reply>) -> Step {
+        match last_reply {
+            Some(Reply::Reserved { job, .. }) => {
+                self.reserved = Some(*job);
+                self.steps_left = self.random.random_range(2..12);
+            }
+            Some(Reply::NotFound) => self.reserved = None,
+            _ => {}
+        }
+        match self.role {
+            Role::Producer => self.producer_step(last_reply),
+            Role::Waiter => match self.reserved.take() {
+                Some(job) => Step::Request(Call::Delete { job }),
+                None => self.reserve(RESERVE_TIMEOUT),
+            },
+            Role::Poller => self.poller_step(last_reply),
+            Role::SlowWorker => self.slow_worker_step(last_reply),
+        }
+    }
+
+    pub(super) fn on_connection_lost(&mut self) {
+        (self.reserved, self.next_tube) = (None, None);
+    }
+
+    fn producer_step(&mut self, last_reply: Option<&Reply>) -> Step {
+        let Some(tube) = self.next_tube.take() else {
+            self.next_tube = Some(self.random_tube());
+            return self.sleep(300);
+        };
+        // However slow the machine is, there are moments without a job.
+        match last_reply {
+            Some(Reply::TubeStats(stats)) if stats.ready + stats.reserved > 0 => {
+                self.producer_step(None)
+            }
+            Some(Reply::TubeStats(_) | Reply::NotFound) => self.put(tube),
+            _ => {
+                self.next_tube = Some(tube.clone());
+                Step::Request(Call::StatsTube { tube })
+            }
+        }
+    }
+
+    fn poller_step(&mut self, last_reply: Option<&Reply>) -> Step {
+        if let Some(job) = self.reserved.take() {
+            return Step::Request(Call::Release {
+                job,
+                priority: PRIORITY,
+                delay: Seconds(0),
+            });
+        }
+        if self.puts == 0 || matches!(last_reply, Some(Reply::TimedOut)) {
+            return self.put(self.tubes[0].clone());
+        }
+        self.just_slept = !self.just_slept;
+        match self.just_slept {
+            true => self.sleep(200),
+            false => {
+                let timeout = Seconds(self.random.random_range(0..=1));
+                self.reserve(timeout)
+            }
+        }
+    }
+
+    fn slow_worker_step(&mut self, last_reply: Option<&Reply>) -> Step {
+        let Some(job) = self.reserved else {
+            return match last_reply {
+                Some(Reply::Inserted { .. }) => self.reserve(Seconds(2)),
+                _ => {
+                    let tube = self.random_tube();
+                    self.put(tube)
+                }
+            };
+        };
+        self.just_slept = !self.just_slept;
+        if self.just_slept {
+            return self.sleep(800);
+        }
+        let Some(steps_left) = self.steps_left.checked_sub(1) else {
+            self.reserved = None;
+            return Step::Request(Call::Delete { job });
+        };
+        self.steps_left = steps_left;
+        Step::Request(match steps_left % 2 {
+            0 => Call::Touch { job },
+            // Whichever group answers: so his connection lives, and the job is his.
+            _ => Call::Kick {
+                tube: self.random_tube(),
+                bound: 1,
+            },
+        })
+    }
+
+    fn random_tube(&mut self) -> TubeName {
+        let index = self.random.random_range(0..self.tubes.len());
+        self.tubes[index].clone()
+    }
+
+    fn sleep(&mut self, max_ms: u32) -> Step {
+        Step::Sleep(self.random.random_range(0..=max_ms))
+    }
+
+    fn reserve(&self, timeout: Seconds) -> Step {
+        Step::Request(Call::Reserve {
+            tubes: self.tubes.clone(),
+            timeout: Some(timeout),
+        })
+    }
+
+    fn put(&mut self, tube: TubeName) -> Step {
+        self.puts += 1;
+        Step::Request(Call::Put {
+            tube,
+            priority: PRIORITY,
+            delay: Seconds(0),
+            ttr: TTR,
+            body: Body::generate(&format!("e{}-{}", self.number, self.puts), 20),
+        })
+    }
+}

@@ -1,0 +1,145 @@
+//! The log stands still for longer than a change of leaders takes: what falls due meanwhile is late,
+//! and is seen so by whoever is answered before the log has moved again.
+
+use trellis_checker::{
+    Invariant::{self, *},
+    history::{Call, JobState, Reply},
+};
+use trellis_types::Seconds;
+
+use crate::fixture::*;
+
+/// What goes on from 900 to 3,300, while job 1 falls due at 1,020.
+#[derive(Clone, Copy, Debug)]
+enum Activity {
+    /// One asks in vain, the next is answered when the log moves again, at 3,300.
+    Stalled,
+    /// One is cut off, connects to a node that does not answer, and asks at last.
+    Reconnecting,
+    /// Nobody asks for anything.
+    Idle,
+    /// One asks in vain, others are served.
+    OthersServed,
+    /// One asks in vain for a while.
+    BriefStall,
+}
+
+impl Activity {
+    fn record(self, fixture: &mut Fixture) {
+        let (call, reply) = (delete(78), Reply::NotFound);
+        match self {
+            Self::Stalled => fixture
+                .abandoned_op(3, 900, 2_900, delete(77))
+                .op(3, 2_950, 3_300, call, reply),
+            Self::Reconnecting => fixture
+                .reconnected(3, 900, 4, 1_500)
+                .op(4, 3_100, 3_300, call, reply),
+            Self::Idle => fixture.op(3, 3_310, 3_320, call, reply),
+            Self::OthersServed => fixture
+                .abandoned_op(3, 900, 3_250, delete(77))
+                .op(1, 1_100, 1_110, call, reply),
+            Self::BriefStall => fixture
+                .abandoned_op(3, 900, 1_100, delete(77))
+                .op(3, 3_310, 3_320, call, reply),
+        };
+    }
+}
+
+/// Job 1 is made to fall due, something goes on, and at 3,200 somebody sees it undone.
+fn assert_only_a_stall_excuses(
+    setup: impl Fn(&mut Fixture),
+    observe: impl Fn() -> (Call, Reply),
+    invariant: Invariant,
+) {
+    let observed_at = |at: u64, activity: Activity| {
+        println!("{activity:?}, seen at {at}");
+        let mut fixture = Fixture::new();
+        setup(&mut fixture);
+        activity.record(&mut fixture);
+        let (call, reply) = observe();
+        fixture.op(2, at, at + 10, call, reply);
+        fixture
+    };
+    observed_at(3_200, Activity::Stalled).assert_passes();
+    observed_at(3_200, Activity::Reconnecting).assert_passes();
+    for activity in [Activity::Idle, Activity::OthersServed, Activity::BriefStall] {
+        observed_at(3_200, activity).assert_violates(invariant);
+    }
+    // Nor for ever after it.
+    observed_at(4_100, Activity::Stalled).assert_violates(invariant);
+    observed_at(4_100, Activity::Reconnecting).assert_violates(invariant);
+}
+
+fn put_delayed_job(fixture: &mut Fixture) {
+    fixture.op(1, 10, 20, put("a", 1, 1, 10), inserted(1));
+}
+
+fn reserve_job(fixture: &mut Fixture) {
+    fixture
+        .op(1, 5, 9, put("a", 1, 0, 1), inserted(1))
+        .op(2, 10, 20, reserve(0), reserved(1, "a"));
+}
+
+#[test]
+fn a_stall_may_extend_a_delay() {
+    let observe = || {
+        let mut reported = stats(1, JobState::Delayed, 3, 0, 0);
+        reported.delay = Seconds(1);
+        (stats_job(1), Reply::JobStats(reported))
+    };
+    assert_only_a_stall_excuses(put_delayed_job, observe, I9);
+}
+
+#[test]
+fn a_stall_may_freeze_the_age_of_a_job() {
+    let put_job = |fixture: &mut Fixture| {
+        fixture.op(1, 10, 20, put("a", 1, 0, 10), inserted(1));
+    };
+    let observe = || {
+        let reported = stats(1, JobState::Ready, 0, 0, 0);
+        (stats_job(1), Reply::JobStats(reported))
+    };
+    assert_only_a_stall_excuses(put_job, observe, I12);
+}
+
+#[test]
+fn a_stall_may_extend_a_reservation() {
+    assert_only_a_stall_excuses(reserve_job, || (touch(1), Reply::Touched), I5);
+}
+
+#[test]
+fn a_stall_may_hide_a_due_job_from_a_poll() {
+    assert_only_a_stall_excuses(put_delayed_job, || (reserve(0), Reply::TimedOut), I17);
+}
+
+#[test]
+fn a_stall_may_extend_a_pause() {
+    let paused = |fixture: &mut Fixture| {
+        let pause = Call::PauseTube {
+            tube: tube("t"),
+            delay: Seconds(1),
+        };
+        fixture
+            .op(1, 5, 9, put("a", 1, 0, 10), inserted(1))
+            .op(1, 10, 20, pause, Reply::Paused);
+    };
+    assert_only_a_stall_excuses(paused, || (reserve(0), Reply::TimedOut), I17);
+}
+
+#[test]
+fn a_stall_may_leave_a_due_job_counted_as_delayed() {
+    let counting = |ready: u64, delayed: u64| {
+        let call = Call::StatsTube { tube: tube("t") };
+        let counts = tube_stats(ready, 0, delayed, 0);
+        move || (call.clone(), Reply::TubeStats(counts.clone()))
+    };
+    assert_only_a_stall_excuses(put_delayed_job, counting(0, 1), I10);
+    // It excuses nothing else: a job is somewhere.
+    let mut fixture = Fixture::new();
+    put_delayed_job(&mut fixture);
+    Activity::Stalled.record(&mut fixture);
+    let (call, reply) = counting(0, 0)();
+    fixture
+        .op(2, 3_200, 3_210, call, reply)
+        .assert_violates(I10);
+}

@@ -1,0 +1,246 @@
+//! Data folders that are copied, lost, or taken elsewhere: who is which node then.
+
+use std::{fs, process::Command, thread, time::Duration};
+
+use rustix::process::Signal;
+use trellis_testkit::process::{clean_command, free_port, trellis_binary};
+use trellis_tests::{Client, Nodes, wait_for};
+use trellis_types::TubeName;
+use trellis_wire::beanstalk::{Reply, Request};
+
+/// What `trellis` answers, and whether it did what it was asked. The admin port that it asks is node 0's.
+fn trellis(nodes: &Nodes, args: &[&str]) -> (bool, String) {
+    let mut command: Command = clean_command(&trellis_binary().expect("the binary was built"));
+    let url = format!("http://{}", nodes.admin_address(0));
+    let output = command.args(args).env("TRELLIS_ADDR", url).output();
+    let output = output.expect("the command starts");
+    let output_text = [output.stdout, output.stderr].concat();
+    let output_text = String::from_utf8_lossy(&output_text).into_owned();
+    (output.status.success(), output_text)
+}
+
+/// The node ends with a word about what to do, and without having let anybody in.
+fn assert_stops_as_duplicate(nodes: &mut Nodes, node: usize) {
+    let code = nodes.wait_for_exit(node).code();
+    let log = nodes.log(node);
+    assert_eq!(code, Some(76), "{log}");
+    // What the others have seen of the original since may give it away first.
+    let messages = ["unbind --new-cluster", "outdated copy"];
+    assert!(
+        messages.iter().any(|message| log.contains(message)),
+        "{log}"
+    );
+    assert!(!log.contains("listening for clients"), "{log}");
+}
+
+/// What the node waits for, as soon as that has `words` in it.
+fn wait_until_blocked_on(nodes: &Nodes, node: usize, expected: &str) -> String {
+    wait_for(expected, || {
+        let status = nodes.status(node);
+        assert_ne!(status["ready"], true, "{status:#}");
+        let reason = status["waits_for"].as_str().unwrap_or_default().to_owned();
+        if reason.contains(expected) {
+            Ok(reason)
+        } else {
+            Err(status)
+        }
+    })
+}
+
+#[test]
+fn a_copied_cluster_stops_and_the_original_keeps_serving() {
+    let originals = Nodes::start(3);
+    let terms = || [0, 1, 2].map(|node| originals.status(node)["term"].clone());
+    let before = terms();
+
+    let mut copies = originals.copy();
+    for node in 0..3 {
+        copies.start_node(node);
+    }
+    for node in 0..3 {
+        assert_stops_as_duplicate(&mut copies, node);
+    }
+    originals.wait_until_ready();
+    assert_eq!(terms(), before, "the copy must not cause an election");
+    originals.put_and_reserve(1, 2, "after");
+}
+
+/// A frozen process keeps its sockets: whoever connects waits.
+#[test]
+fn a_copy_waits_for_the_frozen_original_and_stops_when_it_resumes() {
+    let originals = Nodes::start(3);
+    originals.nodes[2].signal(Signal::STOP).expect("it runs");
+    let mut copies = originals.copy();
+    for node in 0..2 {
+        copies.launch(node).peers = originals.nodes[node].launch.peers;
+    }
+    copies.start_node(2);
+    wait_until_blocked_on(&copies, 2, "another process");
+    originals.nodes[2].signal(Signal::CONT).expect("it runs");
+    assert_stops_as_duplicate(&mut copies, 2);
+    originals.wait_until_ready();
+}
+
+/// The machines of a cluster that has moved are switched on again.
+#[test]
+fn an_old_cluster_stops_when_its_copy_has_taken_over() {
+    let mut old = Nodes::start(3);
+    for node in 0..3 {
+        old.kill(node);
+    }
+    let mut moved = old.copy();
+    moved.start_all();
+    for node in 0..3 {
+        old.start_node(node);
+    }
+    for node in 0..3 {
+        let code = old.wait_for_exit(node).code();
+        assert_eq!(code, Some(76), "{}", old.log(node));
+    }
+    moved.wait_until_ready();
+    moved.put_and_reserve(0, 1, "after");
+}
+
+#[test]
+fn copied_data_directories_become_a_separate_cluster_after_unbind() {
+    let mut originals = Nodes::start(3);
+    let tube = TubeName::parse(b"common").expect("a valid name");
+    let mut client = Client::for_tube(originals.address(0), &tube).expect("a client");
+    let job = client.put("of both", 0).expect("a put");
+    for node in 0..3 {
+        originals.kill(node);
+    }
+    let mut copies = originals.copy();
+    for node in 0..3 {
+        originals.start_node(node);
+    }
+
+    let mut new_cluster = "--new-cluster".to_owned();
+    for node in 0..3 {
+        let dir = copies.data_dir(node).display().to_string();
+        let args = ["member", "unbind", &new_cluster, "--data-dir", &dir];
+        let (succeeded, output_text) = trellis(&copies, &args);
+        assert!(succeeded, "{output_text}");
+        let id = output_text.split("--new-cluster=").nth(1).expect("an id");
+        new_cluster = format!("--new-cluster={}", &id[..32]);
+    }
+    copies.start_all();
+    originals.wait_until_ready();
+    assert_ne!(copies.status(0)["cluster"], originals.status(0)["cluster"]);
+    for cluster in [&copies, &originals] {
+        let mut client = Client::for_tube(cluster.address(1), &tube).expect("a client");
+        let found = client
+            .reserve(5)
+            .expect("a reserve")
+            .map(|reserved| reserved.0);
+        assert_eq!(found, Some(job));
+        client
+            .expect_reply(&Request::Delete(job), &Reply::Deleted)
+            .expect("each cluster has its own copy of the job");
+    }
+}
+
+/// Its configuration names nobody: it was the first one, and the others joined it.
+#[test]
+fn a_first_node_that_lost_its_disk_does_not_serve_an_empty_cluster() {
+    let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
+    nodes.list_initial_members = false;
+    let join = format!("--join={}", nodes.nodes[0].launch.peers);
+    nodes.launch(1).flags.push(join.clone());
+    nodes.launch(2).flags.push(join);
+    nodes.start_all();
+    // In the middle of a change of members a lost disk may be the one that the majority needs.
+    wait_for("log that rests", || {
+        let before = nodes.status(1)["last_log"].clone();
+        thread::sleep(Duration::from_secs(1));
+        let after = nodes.status(1)["last_log"].clone();
+        if before == after { Ok(()) } else { Err(after) }
+    });
+    let cluster = nodes.status(1)["cluster"].clone();
+    let cluster = cluster.as_str().expect("an id");
+
+    nodes.kill(0);
+    fs::remove_dir_all(nodes.data_dir(0)).expect("the directory is removed");
+    nodes.start_node(0);
+    let reason = wait_until_blocked_on(&nodes, 0, cluster);
+    assert!(
+        Client::connect(nodes.address(0)).is_err(),
+        "the client port must be closed"
+    );
+
+    // What it says helps.
+    let join = reason
+        .split('"')
+        .find(|part| part.starts_with("127."))
+        .expect("an address to join");
+    nodes.kill(0);
+    nodes.launch(0).flags.push(format!("--join={join}"));
+    nodes.start_node(0);
+    nodes.wait_until_ready();
+    assert_eq!(nodes.status(0)["cluster"], cluster);
+}
+
+/// As the manual says it: a new `peer_address`, and the rest of the configuration as it was.
+#[test]
+fn a_node_moves_although_its_initial_members_have_the_old_address() {
+    let mut nodes = Nodes::start(3);
+    nodes.kill(2);
+    let members = nodes.members().join(",");
+    nodes.launch(2).peers.set_port(free_port().expect("a port"));
+    let address = nodes.launch(2).peers.to_string();
+    nodes.list_initial_members = false;
+    nodes.launch(2).flags = vec![
+        format!("--initial-members={members}"),
+        format!("--peer-address={address}"),
+    ];
+    nodes.start_node(2);
+    nodes.wait_until_ready();
+    wait_for("new address in the membership", || {
+        let listed_members = nodes.status(0)["members"].clone();
+        let mut recorded = listed_members.as_array().into_iter().flatten();
+        if recorded.any(|member| member["address"] == address) {
+            Ok(())
+        } else {
+            Err(listed_members)
+        }
+    });
+}
+
+#[test]
+fn a_dead_node_is_replaced_by_one_with_another_name() {
+    let mut nodes = Nodes::start(3);
+    let wait_until_present = |nodes: &Nodes, present| {
+        wait_for("leader that has noticed", || {
+            let leader = nodes.status(nodes.leader());
+            let mut members = leader["members"].as_array().into_iter().flatten();
+            let noticed =
+                members.any(|value| value["name"] == "trellis-2" && value["present"] == present);
+            if noticed { Ok(()) } else { Err(leader) }
+        });
+    };
+    wait_until_present(&nodes, true);
+    nodes.kill(2);
+    wait_until_present(&nodes, false);
+    nodes.list_initial_members = false;
+    nodes.launch(2).name = "another".to_owned();
+    nodes.launch(2).peers.set_port(free_port().expect("a port"));
+    fs::remove_dir_all(nodes.data_dir(2)).expect("the directory is removed");
+    let join = format!("--join={}", nodes.launch(0).peers);
+    nodes.launch(2).flags.push(join);
+    nodes.start_node(2);
+    // It says what it waits for, and what to do if that never comes.
+    wait_for("learner that waits for the dead one", || {
+        let changes = [0, 1].map(|node| nodes.status(node)["changes"].to_string());
+        if changes
+            .iter()
+            .any(|value| value.contains("member remove trellis-2"))
+        {
+            Ok(())
+        } else {
+            Err((changes, nodes.log(2)))
+        }
+    });
+    let (succeeded, output_text) = trellis(&nodes, &["member", "remove", "trellis-2"]);
+    assert!(succeeded, "{output_text}");
+    nodes.wait_until_ready();
+}

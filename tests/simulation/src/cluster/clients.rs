@@ -1,0 +1,94 @@
+use std::{
+    cell::Cell,
+    io,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use trellis_checker::{
+    history::{Header, Nanos, SECOND},
+    workload::{Profile, Workload},
+};
+use trellis_testkit::recording::{
+    self, ConnectFuture, Environment,
+    managed::{Endpoint, Responder},
+};
+
+use super::{
+    host::WALL_START_MS,
+    net::{CLIENT_HOST, Net, Port},
+    socket::Socket,
+    webhooks::Receivers,
+};
+
+/// What all clients share.
+pub(super) type ClientContext = recording::RunContext<ClientHost>;
+
+/// The clients' machine.
+pub(super) struct ClientHost {
+    net: Net,
+    nodes: Vec<String>,
+    pub(super) receivers: Receivers,
+}
+
+impl ClientHost {
+    fn connect_to(&self, node: usize, port: Port) -> ConnectFuture<Socket> {
+        let connecting = self.net.connect(CLIENT_HOST, &self.nodes[node], port);
+        Box::pin(async {
+            let reset = |_| io::Error::from(io::ErrorKind::ConnectionReset);
+            connecting.await.map_err(reset)?
+        })
+    }
+}
+
+/// Clients of so many nodes.
+pub(super) fn client_context(
+    node_count: usize,
+    net: &Net,
+    profile: Profile,
+    out: Box<dyn io::Write + Send>,
+    header: Header,
+) -> Arc<ClientContext> {
+    let nodes: Vec<_> = (0..node_count).map(|n| format!("trellis-{n}")).collect();
+    let client_host = ClientHost {
+        net: net.clone(),
+        nodes: nodes.clone(),
+        receivers: Receivers::default(),
+    };
+    let workload = Workload::new(header.seed, profile);
+    ClientContext::new(client_host, out, header, workload, nodes)
+}
+
+thread_local! {
+    /// The last moment that was told, so that no two are alike.
+    static LAST_TIMESTAMP: Cell<Nanos> = const { Cell::new(0) };
+}
+
+impl Environment for ClientHost {
+    type Stream = Socket;
+
+    fn connect(&self, node: usize) -> ConnectFuture<Socket> {
+        self.connect_to(node, Port::Clients)
+    }
+
+    fn connect_api(&self, node: usize) -> ConnectFuture<Socket> {
+        self.connect_to(node, Port::Api)
+    }
+
+    fn endpoint(&self, handler: Responder) -> io::Result<Endpoint> {
+        Ok(self.receivers.endpoint(handler))
+    }
+
+    fn wall_clock(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH
+            + Duration::from_millis(WALL_START_MS.unsigned_abs() + self.net.now())
+    }
+
+    /// The world's clock, and within a millisecond one after the other.
+    fn now(&self) -> Nanos {
+        let now = SECOND + self.net.now() * 1_000_000;
+        let now = now.max(LAST_TIMESTAMP.get() + 1);
+        LAST_TIMESTAMP.set(now);
+        now
+    }
+}

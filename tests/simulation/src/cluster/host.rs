@@ -1,0 +1,394 @@
+use std::{
+    cell::{Cell, RefCell},
+    net::SocketAddr,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicI64, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    runtime::{Builder, Runtime},
+    time::Instant,
+};
+use trellis_beanstalk::{FrontendSettings, serve_streams};
+use trellis_consensus::{
+    ConsensusSettings,
+    testing::{MemoryLog, MemoryState},
+};
+use trellis_http::{ApiSettings, serve_api_streams};
+use trellis_node::{
+    BootError, BootParts, Environment, Node, NodeSettings, ServingState, WallClock, boot_with,
+    membership::{MemberSettings, Seed, memory::MemoryIdentity},
+    upkeep::{DiskThreshold, Status},
+};
+use trellis_push::{OutgoingMode, Push, PushMetrics, PushSettings, Transport, UrlPolicy};
+use trellis_service::{AccessControl, QueueService};
+use trellis_types::NodeId;
+
+use super::{
+    disk::SimDisk,
+    duplication::DuplicatingTransport,
+    net::{HostId, Net, Port},
+    peer_network::SimNetwork,
+    socket::frontend_stream,
+};
+
+/// The wall clocks' beginning: 2026-01-01, in milliseconds since 1970.
+pub(super) const WALL_START_MS: i64 = 1_767_225_600_000;
+
+/// What lies on a node's disk, and outlives its process.
+pub(super) struct DataDir {
+    pub(super) identity: Arc<MemoryIdentity>,
+    pub(super) log: MemoryLog,
+    pub(super) state: MemoryState,
+    pub(super) disk: Arc<SimDisk>,
+}
+
+impl DataDir {
+    pub(super) fn empty(node_id: u64) -> Self {
+        let log = MemoryLog::new();
+        Self {
+            identity: Arc::new(MemoryIdentity::new(NodeId(node_id))),
+            disk: Arc::new(SimDisk::new(log.clone())),
+            log,
+            state: MemoryState::new(),
+        }
+    }
+
+    /// What a power cut leaves; the first `kept` unsynced appends have reached the disk.
+    pub(super) fn after_crash(&self, kept_appends: usize) -> Self {
+        let log = self.log.crash_keeping(kept_appends);
+        Self {
+            identity: self.identity.clone(),
+            disk: Arc::new(SimDisk::new(log.clone())),
+            log,
+            state: self.state.crash(),
+        }
+    }
+}
+
+impl DataDir {
+    /// What somebody has who copies the volume at this moment; its node goes on.
+    pub(super) fn copy(&self) -> Self {
+        let log = self.log.copy();
+        Self {
+            identity: Arc::new(self.identity.copy()),
+            disk: Arc::new(SimDisk::new(log.clone())),
+            log,
+            state: self.state.crash(),
+        }
+    }
+
+    /// As a copy of the volume has it: what is written to the folder from now on is not in it.
+    pub(super) fn detach_identity(mut self) -> Self {
+        self.identity = Arc::new(self.identity.copy());
+        self
+    }
+}
+
+/// A node's place: machine, disk and clocks, with or without a process.
+pub(super) struct Host {
+    pub(super) name: String,
+    /// The name of the node whose disk was copied for this place.
+    pub(super) copy_of: Option<String>,
+    pub(super) id: HostId,
+    pub(super) dir: DataDir,
+    pub(super) initial_members: Vec<String>,
+    pub(super) join: Vec<String>,
+    pub(super) node_lease: Duration,
+    /// The job limit that the next process reports for its memory.
+    pub(super) jobs_max: u64,
+    /// Millionths by which its monotonic clock is fast.
+    pub(super) drift_ppm: i64,
+    /// Milliseconds by which its wall clock is ahead.
+    pub(super) wall_offset_ms: Arc<AtomicI64>,
+    /// No instruction of its process is carried out.
+    pub(super) frozen: bool,
+    pub(super) process: Option<Process>,
+}
+
+/// A process.
+pub(super) struct Process {
+    runtime: Runtime,
+    /// When it started, in the world's milliseconds.
+    started_at_ms: u64,
+    clock_start: Instant,
+    /// How far its own clock is, in milliseconds since it was born.
+    clock_ms: u64,
+    boot_result: Arc<Mutex<Option<Result<Node, BootError>>>>,
+}
+
+thread_local! {
+    /// Whose instructions are carried out, and what became of its disk.
+    static CURRENT_HOST: Cell<HostId> = const { Cell::new(0) };
+    static FAIL_STOPS: RefCell<Vec<(HostId, String)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Called once: a process whose disk failed is heard no more from that instruction on.
+pub(super) fn install_fail_stop_hook(net: &Net) {
+    let net = net.clone();
+    trellis_consensus::set_fail_stop_hook(move |reason| {
+        let host = CURRENT_HOST.get();
+        net.mute(host);
+        FAIL_STOPS.with_borrow_mut(|fail_stops| fail_stops.push((host, reason.to_owned())));
+    });
+}
+
+/// Who has fallen since this was asked for.
+pub(super) fn take_fail_stops() -> Vec<(HostId, String)> {
+    FAIL_STOPS.with_borrow_mut(std::mem::take)
+}
+
+impl Host {
+    /// Starts a process in it. A sentence if it can't be.
+    pub(super) fn start(&mut self, net: &Net, webhooks: Transport) -> Result<(), String> {
+        let runtime = Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .map_err(|error| error.to_string())?;
+        net.power_on(self.id, &self.name);
+        let started_at_ms = net.now();
+        let clock_start = runtime.block_on(async { Instant::now() });
+        let parts = self.boot_parts();
+        let (offset, clock) = (self.wall_offset_ms.clone(), net.clone());
+        let environment = Environment {
+            network: Arc::new(SimNetwork::new(net.clone(), self.id)),
+            wall_clock: WallClock::new(move || {
+                let now = i64::try_from(clock.now()).unwrap_or(i64::MAX);
+                let wall = WALL_START_MS + now + offset.load(Ordering::Relaxed);
+                u64::try_from(wall).unwrap_or(0)
+            }),
+            wrap_transport: DuplicatingTransport::wrap,
+        };
+        let boot_result = Arc::new(Mutex::new(None));
+        let (slot, net, host) = (boot_result.clone(), net.clone(), self.id);
+        runtime.spawn(async move {
+            let node = boot_with(environment, parts).await;
+            if let Ok(node) = &node {
+                serve_managed(node, &net, host, webhooks);
+                tokio::spawn(serve_beanstalk(node.clone(), net, host));
+            }
+            *slot.lock() = Some(node);
+        });
+        self.frozen = false;
+        self.process = Some(Process {
+            runtime,
+            started_at_ms,
+            clock_start,
+            clock_ms: 0,
+            boot_result,
+        });
+        Ok(())
+    }
+
+    fn boot_parts(&self) -> BootParts<MemoryLog> {
+        let seed = |name: &String| Seed {
+            name: name.clone(),
+            address: address(name),
+        };
+        BootParts {
+            identity: self.dir.identity.clone(),
+            log: self.dir.log.clone(),
+            state: Arc::new(self.dir.state.clone()),
+            disk: self.dir.disk.clone(),
+            settings: NodeSettings {
+                node_lease: self.node_lease,
+                ..NodeSettings::default()
+            },
+            consensus: ConsensusSettings::default(),
+            members: MemberSettings {
+                name: self.copy_of.as_ref().unwrap_or(&self.name).clone(),
+                listen: SocketAddr::from(([127, 0, 0, 1], 11_301)),
+                address: address(&self.name),
+                initial_members: self.initial_members.iter().map(seed).collect(),
+                join: self.join.iter().map(|name| address(name)).collect(),
+                disk_threshold: DiskThreshold::default(),
+                jobs_max: self.jobs_max,
+            },
+            version: "0.0.0-sim".to_owned(),
+        }
+    }
+
+    /// Carries out what its process does until the world's time `now`.
+    pub(super) fn step(&mut self, now: u64) {
+        if self.frozen {
+            return;
+        }
+        let clock_ms = {
+            let Some(process) = &self.process else { return };
+            let elapsed = now.saturating_sub(process.started_at_ms);
+            let drift = i64::try_from(elapsed).unwrap_or(i64::MAX) * self.drift_ppm / 1_000_000;
+            elapsed.saturating_add_signed(drift)
+        };
+        CURRENT_HOST.set(self.id);
+        if let Some(process) = &mut self.process
+            && clock_ms > process.clock_ms
+        {
+            process.clock_ms = clock_ms;
+            let until = process.clock_start + Duration::from_millis(clock_ms);
+            process
+                .runtime
+                .block_on(async { tokio::time::sleep_until(until).await });
+        }
+    }
+
+    /// Its process goes on after having been stopped: its clock has jumped.
+    pub(super) fn thaw(&mut self, now: u64) {
+        if !std::mem::take(&mut self.frozen) {
+            return;
+        }
+        CURRENT_HOST.set(self.id);
+        if let Some(process) = &mut self.process {
+            let jump = now
+                .saturating_sub(process.started_at_ms)
+                .saturating_sub(process.clock_ms);
+            if jump > 1 {
+                process.clock_ms += jump - 1;
+                let jump = Duration::from_millis(jump - 1);
+                process
+                    .runtime
+                    .block_on(async { tokio::time::advance(jump).await });
+            }
+        }
+    }
+
+    /// Its process is gone, at once: nothing of it is carried out any more.
+    pub(super) fn kill(&mut self, net: &Net, stays_powered: bool, kept_appends: usize) {
+        let Some(process) = self.process.take() else {
+            return;
+        };
+        net.on_process_exit(self.id, stays_powered);
+        CURRENT_HOST.set(self.id);
+        drop(process);
+        self.frozen = false;
+        self.dir = self.dir.after_crash(kept_appends);
+        // What fell while it was torn down had fallen already.
+        FAIL_STOPS.with_borrow_mut(|fail_stops| fail_stops.retain(|(host, _)| *host != self.id));
+    }
+
+    /// The node, once it has loaded its storage.
+    pub(super) fn node(&self) -> Option<Node> {
+        let boot_result = self.process.as_ref()?.boot_result.lock();
+        boot_result.as_ref()?.as_ref().ok().cloned()
+    }
+
+    /// Why its process could not start.
+    pub(super) fn boot_error(&self) -> Option<String> {
+        let boot_result = self.process.as_ref()?.boot_result.lock();
+        Some(boot_result.as_ref()?.as_ref().err()?.to_string())
+    }
+
+    /// How the node says it is.
+    pub(super) fn status(&self) -> Option<Status> {
+        let node = self.node()?;
+        let _runtime_guard = self.process.as_ref()?.runtime.enter();
+        Some(node.cluster().status())
+    }
+
+    /// Whether it serves, and hears a leader.
+    pub(super) fn is_ready(&self) -> bool {
+        let Some((node, process)) = self.node().zip(self.process.as_ref()) else {
+            return false;
+        };
+        let _runtime_guard = process.runtime.enter();
+        !self.frozen && node.cluster().health().ready
+    }
+
+    /// Lets the node do something beside everything else.
+    pub(super) fn spawn<F>(&self, task: impl FnOnce(Node) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        if let Some((node, process)) = self.node().zip(self.process.as_ref()) {
+            process.runtime.spawn(task(node));
+        }
+    }
+}
+
+/// The peer address of the node called `name`.
+pub(super) fn address(name: &str) -> String {
+    format!("{name}:11301")
+}
+
+/// Starts the HTTP API, webhooks and schedules.
+fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
+    let settings = PushSettings {
+        url_policy: UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect()),
+        default_zone: "UTC".to_owned(),
+        memory_bytes: 4 << 30,
+    };
+    let push = Push::start_with_transport(
+        Some(webhooks),
+        node.clone(),
+        settings,
+        PushMetrics::default(),
+    );
+    let settings = ApiSettings {
+        capacity: Default::default(),
+        access: AccessControl::default(),
+        push: Arc::new(OnceLock::from(push.clone())),
+        hosts: Vec::new(),
+        price_per_million: None,
+        sqs: Default::default(),
+    };
+    let node = Arc::new(OnceLock::from(node.clone()));
+    let service = QueueService::new(node.clone(), settings.push.clone(), None, settings.capacity);
+    tokio::spawn(trellis_sqs::run_move_tasks(service.local().clone()));
+    tokio::spawn(serve_api_streams(
+        net.listen(host, Port::Api),
+        node,
+        settings,
+    ));
+    // The operator's `trellis outgoing resume` after a restore, repeated until it succeeds.
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            if push.outgoing() == OutgoingMode::Restored {
+                drop(push.set_paused(false).await);
+            }
+        }
+    });
+}
+
+/// Listens for clients while the node's doors are open.
+async fn serve_beanstalk(node: Node, net: Net, host: HostId) {
+    let mut serving_state = node.serving_state();
+    let (streams, incoming) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(serve_streams(
+        FrontendSettings::new(Vec::new()),
+        node.clone(),
+        incoming,
+    ));
+    loop {
+        let state = serving_state.borrow_and_update().clone();
+        if !matches!(state, ServingState::Open { .. }) {
+            if serving_state.changed().await.is_err() {
+                return;
+            }
+            continue;
+        }
+        let mut listener = net.listen(host, Port::Clients);
+        loop {
+            tokio::select! {
+                biased;
+                changed = serving_state.changed() => {
+                    net.close_port(host, Port::Clients);
+                    if changed.is_err() {
+                        return;
+                    }
+                    break;
+                }
+                socket = listener.recv() => {
+                    let Some(socket) = socket else { return };
+                    if streams.send(frontend_stream(socket)).is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,549 @@
+use std::collections::BTreeMap;
+
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use trellis_checker::history::FaultStage;
+
+use self::disk_replacement::restart_with_stale_disk;
+use super::{
+    active_fault::{ActiveFault, Undo},
+    fault::Fault,
+    host::DataDir,
+    link::LinkQuality,
+    net::CLIENT_HOST,
+    world::World,
+};
+
+mod disk_replacement;
+
+/// Milliseconds between two faults, at most.
+const FAULT_INTERVAL_MAX_MS: u64 = 3_500;
+
+/// How long a copy of a node has for noticing that it is one, in milliseconds. Nothing else is broken
+/// meanwhile.
+const DUPLICATE_GRACE_MS: u64 = 9_000;
+
+/// Breaks things, by seed, and mends them. Up to three faults are in effect at once.
+pub(super) struct Nemesis {
+    random: StdRng,
+    next_fault_ms: u64,
+    active_faults: Vec<ActiveFault>,
+    /// How many disks were lost.
+    lost_disks: usize,
+    extra_host: Option<usize>,
+    /// The only cluster whose wall clock may be far off: a cold start takes the lower median of those
+    /// of a majority, and so bears one.
+    skewed_host: Option<usize>,
+    /// Older disks of a cluster, of a moment when its process was killed.
+    stale_disks: BTreeMap<usize, DataDir>,
+    /// Until when other faults wait for a restore to become possible.
+    restore_deadline_ms: u64,
+    /// How often each fault took effect.
+    pub(super) fault_counts: BTreeMap<u32, u64>,
+}
+
+impl Nemesis {
+    pub(super) fn new(seed: u64, now: u64) -> Self {
+        let mut random = StdRng::seed_from_u64(seed ^ 0x6e65_6d65_7369_7300);
+        let next_fault_ms = now + random.random_range(300..2_500);
+        Self {
+            random,
+            next_fault_ms,
+            active_faults: Vec::new(),
+            lost_disks: 0,
+            restore_deadline_ms: 0,
+            extra_host: None,
+            skewed_host: None,
+            stale_disks: BTreeMap::new(),
+            fault_counts: BTreeMap::new(),
+        }
+    }
+
+    /// One millisecond: ends what is to end, begins what is to begin.
+    pub(super) fn tick(&mut self, world: &mut World) {
+        let ended: Vec<_> = self
+            .active_faults
+            .extract_if(.., |active| active.ends_at_ms <= world.now)
+            .collect();
+        for active in ended {
+            self.end_fault(world, active);
+        }
+        if world.now < self.restore_deadline_ms {
+            self.try_restore(world);
+        } else if world.now >= self.next_fault_ms {
+            self.next_fault_ms = world.now + self.random.random_range(200..FAULT_INTERVAL_MAX_MS);
+            if self.active_faults.len() < 3 {
+                self.start_fault(world);
+            }
+        }
+    }
+
+    /// Everything is mended at once, and every cluster has a process.
+    pub(super) fn heal_all(&mut self, world: &mut World) {
+        let mut active = std::mem::take(&mut self.active_faults);
+        // An old disk is thrown away before its node could start from it once more.
+        active.sort_by_key(|active| active.fault != Fault::StaleDisk);
+        for active in active {
+            self.end_fault(world, active);
+        }
+        for index in 0..world.hosts.len() {
+            if self.extra_host == Some(index) || world.hosts[index].copy_of.is_some() {
+                continue;
+            }
+            world.may_stop.remove(&world.hosts[index].id);
+            world.start(index);
+        }
+    }
+
+    /// The cluster of a node that was added for a while.
+    pub(super) fn extra_host(&self) -> Option<usize> {
+        self.extra_host
+    }
+
+    fn has_active_fault(&self, index: usize) -> bool {
+        self.active_faults
+            .iter()
+            .any(|active| active.hosts.contains(&index))
+    }
+
+    /// A cluster that lives and to which nothing is being done: often the leader's.
+    fn choose_victim(&mut self, world: &World) -> Option<usize> {
+        let candidates: Vec<usize> = world
+            .running_hosts()
+            .into_iter()
+            .filter(|index| !self.has_active_fault(*index) && self.extra_host != Some(*index))
+            .collect();
+        if let Some(leader) = world.leader().filter(|leader| candidates.contains(leader))
+            && self.random.random_bool(0.5)
+        {
+            return Some(leader);
+        }
+        candidates.choose(&mut self.random).copied()
+    }
+
+    fn start_fault(&mut self, world: &mut World) {
+        let fault = Fault::choose(&mut self.random);
+        let Some(victim) = self.choose_victim(world) else {
+            return;
+        };
+        let members: Vec<usize> = (0..world.clients.nodes.len()).collect();
+        let short_ms = self.random.random_range(100..1_500);
+        let long_ms = self.random.random_range(1_000..9_000);
+        let (hosts, duration_ms, undo) = match fault {
+            Fault::Kill => {
+                // The kernel keeps what the process has written.
+                let unsynced = world.hosts[victim].dir.log.unsynced_appends();
+                let kept_appends = self.random.random_range(0..=unsynced);
+                world.kill(victim, true, kept_appends);
+                self.save_stale_disk(world, victim);
+                let duration_ms = if self.random.random_bool(0.5) {
+                    short_ms
+                } else {
+                    long_ms
+                };
+                (vec![victim], duration_ms, Undo::Start)
+            }
+            Fault::KillTwo => {
+                let other = members.iter().copied().find(|index| {
+                    *index != victim
+                        && !self.has_active_fault(*index)
+                        && world.hosts[*index].process.is_some()
+                });
+                let Some(other) = other else { return };
+                world.kill(victim, true, 0);
+                world.kill(other, true, 0);
+                (vec![victim, other], long_ms.min(6_000), Undo::Start)
+            }
+            Fault::PowerCut => {
+                let kept_appends = self.choose_kept_appends(world, victim);
+                world.kill(victim, false, kept_appends);
+                (vec![victim], long_ms, Undo::Start)
+            }
+            Fault::PowerCutOfAll => {
+                for index in &members {
+                    let kept_appends = self.choose_kept_appends(world, *index);
+                    world.kill(*index, false, kept_appends);
+                }
+                // They come back one after the other; this is when the first may.
+                let mut order = members.clone();
+                for position in (1..order.len()).rev() {
+                    order.swap(position, self.random.random_range(0..=position));
+                }
+                for index in order {
+                    let ends_at_ms = world.now + self.random.random_range(50..4_000);
+                    self.add_active_fault(
+                        world,
+                        fault,
+                        "power",
+                        vec![index],
+                        ends_at_ms,
+                        Undo::Start,
+                    );
+                }
+                return;
+            }
+            Fault::Freeze => {
+                world.hosts[victim].frozen = true;
+                let duration_ms = match self.random.random_range(0..4) {
+                    0 => self.random.random_range(9_000..14_000),
+                    1 => short_ms,
+                    _ => long_ms,
+                };
+                (vec![victim], duration_ms, Undo::Thaw)
+            }
+            Fault::Isolate => {
+                let mut links = Vec::new();
+                for other in members.iter().filter(|other| **other != victim) {
+                    links.push((victim, *other));
+                    links.push((*other, victim));
+                }
+                (vec![victim], long_ms, self.cut_links(world, links))
+            }
+            Fault::OneWay => {
+                let mut links = Vec::new();
+                let inbound = self.random.random_bool(0.5);
+                let single_link = self.random.random_bool(0.5);
+                for other in members.iter().filter(|other| **other != victim) {
+                    links.push(if inbound {
+                        (*other, victim)
+                    } else {
+                        (victim, *other)
+                    });
+                    if single_link {
+                        break;
+                    }
+                }
+                (vec![victim], long_ms, self.cut_links(world, links))
+            }
+            Fault::Bridge => {
+                let Some(other) = members.iter().copied().find(|other| *other != victim) else {
+                    return;
+                };
+                let links = vec![(victim, other), (other, victim)];
+                (vec![victim, other], long_ms, self.cut_links(world, links))
+            }
+            Fault::ClientsCut => {
+                let host_id = world.hosts[victim].id;
+                let links = match self.random.random_range(0..3) {
+                    0 => vec![(CLIENT_HOST, host_id)],
+                    1 => vec![(host_id, CLIENT_HOST)],
+                    _ => vec![(CLIENT_HOST, host_id), (host_id, CLIENT_HOST)],
+                };
+                for (from, to) in &links {
+                    world.net.cut(*from, *to);
+                }
+                (vec![victim], long_ms, Undo::HealLinks(links))
+            }
+            Fault::DegradedLinks => {
+                let quality = LinkQuality {
+                    base_ms: self.random.random_range(1..60),
+                    jitter_ms: self.random.random_range(0..250),
+                    lost_permille: self.random.random_range(0..250),
+                };
+                let mut links = Vec::new();
+                let victim_only = self.random.random_bool(0.5);
+                for from in &members {
+                    for to in &members {
+                        if from != to && (!victim_only || *from == victim || *to == victim) {
+                            links.push((world.hosts[*from].id, world.hosts[*to].id));
+                        }
+                    }
+                }
+                for (from, to) in &links {
+                    world.net.set_quality(*from, *to, quality);
+                }
+                (vec![victim], long_ms, Undo::ResetLinkQuality(links))
+            }
+            Fault::SlowDisk => {
+                let delay = self.random.random_range(5..250);
+                let delay = std::time::Duration::from_millis(delay);
+                world.hosts[victim].dir.log.delay_syncs(delay);
+                (vec![victim], long_ms, Undo::RepairDisk)
+            }
+            Fault::HungDisk => {
+                // Ten seconds are a failed write.
+                world.may_stop.insert(world.hosts[victim].id);
+                world.hosts[victim].dir.log.hold_syncs(true);
+                let duration_ms = self.random.random_range(500..13_000);
+                (vec![victim], duration_ms, Undo::RepairDisk)
+            }
+            Fault::FailedSync => {
+                world.fail_disk(victim);
+                (vec![victim], long_ms, Undo::Start)
+            }
+            Fault::FullDisk => {
+                world.hosts[victim].dir.disk.set_full(true);
+                (vec![victim], long_ms, Undo::RepairDisk)
+            }
+            Fault::LowMemory => {
+                let jobs_max = self.random.random_range(250..600);
+                restart_with_memory(world, victim, jobs_max);
+                (vec![victim], long_ms + 3_000, Undo::RestoreMemory)
+            }
+            Fault::WallStep => {
+                let victim = *self.skewed_host.get_or_insert(victim);
+                // Forward only: one that is behind wins a cold start of two, as their lower median, and
+                // time catches up in a jump at the next one. No clock of a majority could tell.
+                let steps_ms = [3_600_000, 30_000, 10_000, 600_000];
+                let step = steps_ms.choose(&mut self.random).copied().unwrap_or(1);
+                world.step_wall_clock(victim, step);
+                (vec![victim], 0, Undo::Nothing)
+            }
+            Fault::FrequentSnapshots => {
+                for index in &members {
+                    let member = &world.hosts[*index];
+                    member.dir.disk.set_frequent_snapshots(true);
+                    if self.random.random_bool(0.6) {
+                        member.spawn(|node| async move {
+                            drop(node.cluster().trigger_snapshot().await);
+                        });
+                    }
+                }
+                (members.clone(), long_ms, Undo::EndFrequentSnapshots)
+            }
+            Fault::TransferLeader => {
+                world.hosts[victim].spawn(|node| async move {
+                    drop(node.cluster().transfer_leader(None).await);
+                });
+                (vec![victim], 0, Undo::Nothing)
+            }
+            Fault::Drain => {
+                // What SIGTERM does; the process ends a moment later.
+                let limit = self.random.random_range(0..3_000);
+                world.hosts[victim].spawn(move |node| async move {
+                    node.cluster()
+                        .finish_work(std::time::Duration::from_millis(limit))
+                        .await;
+                    node.cluster().drain().await;
+                });
+                let drain_end_ms = world.now + limit + self.random.random_range(300..2_500);
+                self.add_active_fault(
+                    world,
+                    fault,
+                    "drain",
+                    vec![victim],
+                    drain_end_ms,
+                    Undo::Nothing,
+                );
+                return;
+            }
+            Fault::Wipe => {
+                if !self.may_lose_disk(world) {
+                    return;
+                }
+                self.lost_disks += 1;
+                world.kill(victim, false, 0);
+                world.wipe(victim);
+                self.stale_disks.remove(&victim);
+                (vec![victim], short_ms, Undo::Start)
+            }
+            Fault::AddNode => {
+                if self.extra_host.is_some() {
+                    return;
+                }
+                let join = world.clients.nodes.clone();
+                let index = world.add_host("guest", Vec::new(), join);
+                world.start(index);
+                self.extra_host = Some(index);
+                (vec![index], 1_000, Undo::Nothing)
+            }
+            Fault::RemoveNode => {
+                let Some(extra_host) = self.extra_host else {
+                    return;
+                };
+                world.may_stop.insert(world.hosts[extra_host].id);
+                world.hosts[victim].spawn(|node| async move {
+                    drop(node.cluster().remove_member("guest", true).await);
+                });
+                (vec![extra_host], 0, Undo::Nothing)
+            }
+            Fault::StaleDisk => {
+                let Some(index) = self
+                    .stale_disks
+                    .keys()
+                    .copied()
+                    .find(|index| !self.has_active_fault(*index))
+                else {
+                    return;
+                };
+                // Only while the others are there to tell it.
+                if !self.may_lose_disk(world) {
+                    return;
+                }
+                let Some(copy) = self.stale_disks.remove(&index) else {
+                    return;
+                };
+                self.lost_disks += 1;
+                restart_with_stale_disk(world, index, copy);
+                // It has to stop by itself; then its disk is thrown away.
+                (vec![index], 8_000, Undo::Start)
+            }
+            Fault::Restore => return self.plan_restore(world),
+            Fault::CopiedDisk => {
+                // A copy of a node that has not joined yet may join first, and then the original must stop.
+                let is_empty =
+                    (world.hosts[victim].status()).is_some_and(|status| status.last_log == 0);
+                if !self.active_faults.is_empty() || world.awaits_initial_members() || is_empty {
+                    return;
+                }
+                // Whom nobody has heard for seconds has gone: then the copy may be the node, moved.
+                self.next_fault_ms = world.now + DUPLICATE_GRACE_MS;
+                (
+                    vec![self.start_duplicate(world, victim)],
+                    DUPLICATE_GRACE_MS,
+                    Undo::Nothing,
+                )
+            }
+        };
+        let ends_at_ms = world.now + duration_ms;
+        let label = fault.name();
+        self.add_active_fault(world, fault, label, hosts, ends_at_ms, undo);
+    }
+
+    fn add_active_fault(
+        &mut self,
+        world: &World,
+        fault: Fault,
+        label: &str,
+        hosts: Vec<usize>,
+        ends_at_ms: u64,
+        undo: Undo,
+    ) {
+        world.record_fault(fault.number(), label, &hosts, FaultStage::Begin, false);
+        self.active_faults.push(ActiveFault {
+            ends_at_ms,
+            fault,
+            label: label.to_owned(),
+            hosts,
+            undo,
+            blocked_packets_at_start: world.net.blocked_packets(),
+        });
+    }
+
+    /// How many appends that were not synced a power cut leaves: usually none, sometimes some, so
+    /// that the tail is torn.
+    fn choose_kept_appends(&mut self, world: &World, index: usize) -> usize {
+        let unsynced = world.hosts[index].dir.log.unsynced_appends();
+        match self.random.random_bool(0.4) {
+            true => self.random.random_range(0..=unsynced),
+            false => 0,
+        }
+    }
+
+    fn cut_links(&self, world: &World, links: Vec<(usize, usize)>) -> Undo {
+        let host_id = |index: usize| world.hosts[index].id;
+        let links: Vec<_> = links
+            .into_iter()
+            .map(|(from, to)| (host_id(from), host_id(to)))
+            .collect();
+        for (from, to) in &links {
+            world.net.cut(*from, *to);
+        }
+        Undo::HealLinks(links)
+    }
+
+    fn end_fault(&mut self, world: &mut World, active: ActiveFault) {
+        let ActiveFault {
+            fault,
+            label,
+            hosts,
+            undo,
+            blocked_packets_at_start,
+            ..
+        } = active;
+        let mut took_effect = true;
+        match undo {
+            Undo::Start => {
+                for index in &hosts {
+                    if fault == Fault::StaleDisk {
+                        took_effect = self.end_stale_disk(world, *index);
+                    }
+                    if fault == Fault::FailedSync {
+                        // One that had nothing to write may still live.
+                        took_effect = world.hosts[*index].process.is_none();
+                        world.kill(*index, true, 0);
+                    }
+                    self.forbid_stop(world, *index);
+                    world.start(*index);
+                }
+            }
+            Undo::Thaw => {
+                for index in &hosts {
+                    world.hosts[*index].thaw(world.now);
+                }
+            }
+            Undo::HealLinks(links) => {
+                for (from, to) in links {
+                    world.net.heal(from, to);
+                }
+                took_effect = world.net.blocked_packets() > blocked_packets_at_start;
+            }
+            Undo::ResetLinkQuality(links) => {
+                for (from, to) in links {
+                    world.net.set_quality(from, to, LinkQuality::default());
+                }
+            }
+            Undo::RepairDisk => {
+                for index in &hosts {
+                    let host = &world.hosts[*index];
+                    host.dir.log.delay_syncs(std::time::Duration::ZERO);
+                    host.dir.log.hold_syncs(false);
+                    host.dir.disk.set_full(false);
+                    // It may have stopped.
+                    self.forbid_stop(world, *index);
+                    world.start(*index);
+                }
+            }
+            Undo::RestoreMemory => {
+                for index in &hosts {
+                    restart_with_memory(world, *index, trellis_types::limits::JOBS_MAX_DEFAULT);
+                }
+            }
+            Undo::EndFrequentSnapshots => {
+                for index in &hosts {
+                    world.hosts[*index].dir.disk.set_frequent_snapshots(false);
+                }
+            }
+            Undo::Nothing => {
+                if fault == Fault::CopiedDisk {
+                    for index in &hosts {
+                        took_effect = world.hosts[*index].process.is_none();
+                        world.kill(*index, true, 0);
+                    }
+                }
+                if fault == Fault::Drain {
+                    for index in &hosts {
+                        world.kill(*index, true, 0);
+                        world.start(*index);
+                    }
+                }
+            }
+        }
+        world.record_fault(fault.number(), &label, &hosts, FaultStage::End, false);
+        if took_effect {
+            *self.fault_counts.entry(fault.number()).or_default() += 1;
+            world.record_fault(
+                fault.number(),
+                "it took effect",
+                &hosts,
+                FaultStage::Once,
+                true,
+            );
+        }
+    }
+}
+
+/// A node reads its memory limit at startup. One that is down gets the new limit when it is started again.
+fn restart_with_memory(world: &mut World, index: usize, jobs_max: u64) {
+    world.hosts[index].jobs_max = jobs_max;
+    if world.hosts[index].process.is_some() {
+        let (number, name) = (Fault::Kill.number(), Fault::Kill.name());
+        world.record_fault(number, name, &[index], FaultStage::Begin, false);
+        let unsynced = world.hosts[index].dir.log.unsynced_appends();
+        world.kill(index, true, unsynced);
+        world.start(index);
+        world.record_fault(number, name, &[index], FaultStage::End, false);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,161 @@
+use std::time::Duration;
+
+use trellis_checker::{
+    history::{Header, Requirements, TimeBounds, VERSION},
+    workload::Profile,
+};
+use trellis_node::membership::Identity as _;
+
+use super::{
+    super::{active_fault::Undo, clients::client_context, fault::Fault, net::Net, world::World},
+    Nemesis,
+    disk_replacement::restart_with_stale_disk,
+};
+
+/// What all three nodes may take to be ready.
+const READY_TIMEOUT_MS: u64 = 60_000;
+
+/// Three nodes, and nobody who writes down what becomes of them.
+fn three_node_world(seed: u64) -> World {
+    let net = Net::new(seed);
+    let header = Header {
+        version: VERSION,
+        instrument: "test".to_owned(),
+        seed,
+        commit: "test".to_owned(),
+        profile: "mixed".to_owned(),
+        bounds: TimeBounds::default(),
+        demands: Requirements {
+            acknowledged: 0,
+            faults: 0,
+            finals: 0,
+        },
+        local_reads: false,
+        groups: Vec::new(),
+        errands: None,
+        managed: None,
+    };
+    let profile = Profile::named("mixed").expect("a profile");
+    let clients = client_context(3, &net, profile, Box::new(std::io::sink()), header);
+    World::new(seed, net, clients, Duration::from_secs(4)).expect("a world")
+}
+
+fn wait_until_all_ready(world: &mut World) {
+    let all_ready = |world: &mut World| world.hosts.iter().all(|host| host.is_ready());
+    let is_ready = world.run_until(READY_TIMEOUT_MS, all_ready);
+    assert!(
+        is_ready && world.violations.is_empty(),
+        "{:?}\n{}",
+        world.violations,
+        world.describe_nodes()
+    );
+}
+
+/// Seed 133 had its last fault an eighth of a second before the end: the node had been told, nobody
+/// had looked, and then it was said to stop without a reason.
+#[test]
+fn a_stale_disk_fault_can_be_healed_at_any_time() {
+    trellis_consensus::run_blocking_inline();
+    let mut stopped = 0;
+    for heal_after_ms in [0, 60, 125, 350, 700] {
+        let seed = 133 + heal_after_ms;
+        let mut world = three_node_world(seed);
+        for index in 0..3 {
+            world.start(index);
+        }
+        wait_until_all_ready(&mut world);
+        let mut nemesis = Nemesis::new(seed, world.now);
+        world.kill(0, true, 0);
+        nemesis.save_stale_disk(&mut world, 0);
+        world.start(0);
+        // It is ready before the others know its new run.
+        wait_until_all_ready(&mut world);
+        world.run_until(3_000, |_| false);
+
+        let stale_disk = nemesis.stale_disks.remove(&0).expect("a copy was kept");
+        restart_with_stale_disk(&mut world, 0, stale_disk);
+        let ends_at_ms = world.now + 8_000;
+        nemesis.add_active_fault(
+            &world,
+            Fault::StaleDisk,
+            "stale disk",
+            vec![0],
+            ends_at_ms,
+            Undo::Start,
+        );
+        world.run_until(heal_after_ms, |_| false);
+        nemesis.heal_all(&mut world);
+        stopped += nemesis
+            .fault_counts
+            .get(&Fault::StaleDisk.number())
+            .copied()
+            .unwrap_or(0);
+        wait_until_all_ready(&mut world);
+    }
+    assert!(
+        stopped > 0,
+        "no node detected its stale disk, so the test proves nothing"
+    );
+}
+
+#[test]
+fn empty_nodes_join_a_restored_cluster_whose_first_node_was_unreachable() {
+    trellis_consensus::run_blocking_inline();
+    let mut world = three_node_world(1);
+    (0..3).for_each(|index| world.start(index));
+    assert!(world.run_until(READY_TIMEOUT_MS, |world| {
+        world.restore().expect("a restore")
+    }));
+    // Both had found the cluster, but were not admitted yet.
+    let cluster = world.hosts[0].dir.identity.cluster().expect("a cluster");
+    for index in [1, 2] {
+        world.hosts[index]
+            .dir
+            .identity
+            .bind(cluster)
+            .expect("an empty disk");
+        world.start(index);
+    }
+    let is_running = |world: &mut World| {
+        world.hosts[2]
+            .status()
+            .is_some_and(|status| status.stage == "running")
+    };
+    assert!(
+        world.run_until(READY_TIMEOUT_MS, is_running),
+        "{}",
+        world.describe_nodes()
+    );
+    world.start(0);
+    wait_until_all_ready(&mut world);
+}
+
+#[test]
+fn a_node_that_restarts_after_a_refused_join_is_admitted() {
+    let mut world = three_node_world(1);
+    (0..3).for_each(|index| world.start(index));
+    assert!(world.run_until(READY_TIMEOUT_MS, |world| {
+        world.restore().expect("a restore")
+    }));
+    (0..2).for_each(|index| world.start(index));
+    let has_two_voters = |world: &mut World| {
+        world.hosts[1]
+            .status()
+            .is_some_and(|it| it.members.iter().filter(|it| it.voter).count() == 2)
+    };
+    assert!(world.run_until(READY_TIMEOUT_MS, has_two_voters));
+    // Without a leader, both members get to know the newcomer's process and refuse it.
+    let [a, b] = [0, 1].map(|index| world.hosts[index].id);
+    world.net.cut(a, b);
+    world.net.cut(b, a);
+    assert!(world.run_until(READY_TIMEOUT_MS, |world| {
+        world.hosts.iter().all(|it| !it.is_ready())
+    }));
+    world.start(2);
+    assert!(!world.run_until(30_000, |world| world.hosts[2].is_ready()));
+    world.kill(2, true, 0);
+    world.net.heal(a, b);
+    world.net.heal(b, a);
+    world.start(2);
+    wait_until_all_ready(&mut world);
+}

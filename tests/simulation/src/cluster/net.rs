@@ -1,0 +1,493 @@
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    task::{Context, Waker},
+};
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use tokio::sync::{mpsc, oneshot};
+
+use super::{
+    link::{Link, LinkQuality},
+    socket::Socket,
+};
+
+mod socket_ops;
+
+/// A machine: a node's, or that of all clients.
+pub(super) type HostId = u32;
+/// A connection.
+pub(super) type TcpConnectionId = u64;
+
+/// Where the clients are.
+pub(super) const CLIENT_HOST: HostId = 1_000;
+
+/// Bytes of one direction that were sent and not read: a socket's buffers.
+const WINDOW_BYTES: usize = 512 * 1024;
+
+/// What a machine listens for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Port {
+    /// Other nodes.
+    Peers,
+    /// Clients.
+    Clients,
+    /// Clients of the HTTP API.
+    Api,
+}
+
+/// The network of all machines: connections as TCP gives them, bytes in order or none, over links
+/// that are slow, lose, or are cut. Knows the time of the world; nothing arrives earlier than in the
+/// next millisecond. Clones are the same network.
+#[derive(Clone)]
+pub(super) struct Net(Arc<Mutex<NetState>>);
+
+struct NetState {
+    now: u64,
+    random: StdRng,
+    seq: u64,
+    in_flight: BTreeMap<(u64, u64), Packet>,
+    hosts: BTreeMap<HostId, HostState>,
+    names: BTreeMap<String, HostId>,
+    links: BTreeMap<(HostId, HostId), Link>,
+    connections: BTreeMap<TcpConnectionId, TcpConnection>,
+    next_connection_id: TcpConnectionId,
+    /// Everything that was held back by a cut, so that a nemesis can tell that it did something.
+    blocked_packets: u64,
+}
+
+#[derive(Default)]
+struct HostState {
+    /// The power is on: its kernel answers.
+    powered: bool,
+    /// Its process says nothing any more, though it may not know yet.
+    muted: bool,
+    listeners: BTreeMap<Port, mpsc::UnboundedSender<Socket>>,
+}
+
+struct TcpConnection {
+    port: Port,
+    /// Told once whether the connection stands.
+    connecting: Option<oneshot::Sender<io::Result<Socket>>>,
+    sides: [SocketState; 2],
+}
+
+/// What one end of a connection has and knows.
+struct SocketState {
+    host: HostId,
+    /// A process holds it.
+    open: bool,
+    /// It sends nothing more.
+    write_closed: bool,
+    received: BytesMut,
+    /// Bytes on their way here.
+    bytes_in_flight: usize,
+    /// When the last of them comes.
+    last_arrival_ms: u64,
+    /// The other side sends nothing more.
+    fin_received: bool,
+    reset_received: bool,
+    wakers: [Option<Waker>; 4],
+}
+
+const READ: usize = 0;
+const WRITE: usize = 1;
+const HUNG_UP: usize = 2;
+const BROKEN: usize = 3;
+
+/// Something on its way from one machine to another.
+#[derive(Clone, Debug)]
+pub(super) struct Packet {
+    from: HostId,
+    to: HostId,
+    connection: TcpConnectionId,
+    kind: PacketKind,
+}
+
+#[derive(Clone, Debug)]
+enum PacketKind {
+    Syn,
+    SynAck,
+    Refused,
+    /// For this side.
+    Data(usize, Bytes),
+    Fin(usize),
+    Reset(usize),
+}
+
+/// What is to be done when the network is not locked any more.
+#[derive(Default)]
+struct Notifications {
+    wakers: Vec<Waker>,
+    accepted: Vec<(mpsc::UnboundedSender<Socket>, TcpConnectionId)>,
+    connected: Vec<(
+        oneshot::Sender<io::Result<Socket>>,
+        io::Result<TcpConnectionId>,
+    )>,
+}
+
+impl Notifications {
+    fn deliver(self, net: &Net) {
+        for waker in self.wakers {
+            waker.wake();
+        }
+        for (listener, connection) in self.accepted {
+            // A listener that is gone drops the connection.
+            drop(listener.send(Socket::new(net.clone(), connection, 1)));
+        }
+        for (caller, result) in self.connected {
+            let socket = result.map(|connection| Socket::new(net.clone(), connection, 0));
+            drop(caller.send(socket));
+        }
+    }
+}
+
+impl SocketState {
+    fn new(host: HostId) -> Self {
+        Self {
+            host,
+            open: false,
+            write_closed: false,
+            received: BytesMut::new(),
+            bytes_in_flight: 0,
+            last_arrival_ms: 0,
+            fin_received: false,
+            reset_received: false,
+            wakers: Default::default(),
+        }
+    }
+
+    fn wake(&mut self, which: &[usize], notifications: &mut Notifications) {
+        for which in which {
+            notifications.wakers.extend(self.wakers[*which].take());
+        }
+    }
+
+    fn register_waker(&mut self, slot: usize, context: &Context<'_>) {
+        self.wakers[slot] = Some(context.waker().clone());
+    }
+}
+
+fn reset_error() -> io::Error {
+    io::ErrorKind::ConnectionReset.into()
+}
+
+impl NetState {
+    fn link(&mut self, from: HostId, to: HostId) -> &mut Link {
+        self.links.entry((from, to)).or_default()
+    }
+
+    /// Sends something; when it arrives is a matter of the link and of chance.
+    fn send_from_process(
+        &mut self,
+        from: HostId,
+        to: HostId,
+        connection: TcpConnectionId,
+        kind: PacketKind,
+    ) {
+        let host = self.hosts.entry(from).or_default();
+        if !host.powered || host.muted {
+            return;
+        }
+        self.send_from_kernel(from, to, connection, kind);
+    }
+
+    fn send_from_kernel(
+        &mut self,
+        from: HostId,
+        to: HostId,
+        connection: TcpConnectionId,
+        kind: PacketKind,
+    ) {
+        let quality = self.link(from, to).quality;
+        let mut arrival_ms = self.now + quality.delay_ms(&mut self.random);
+        let ordered_side = match kind {
+            PacketKind::Data(side, _) | PacketKind::Fin(side) => Some(side),
+            // The server's first bytes must not overtake it: the client would reset the connection.
+            PacketKind::SynAck => Some(0),
+            _ => None,
+        };
+        if let Some(side) = ordered_side
+            && let Some(connection) = self.connections.get_mut(&connection)
+        {
+            let side = &mut connection.sides[side];
+            arrival_ms = arrival_ms.max(side.last_arrival_ms);
+            side.last_arrival_ms = arrival_ms;
+        }
+        self.schedule(
+            arrival_ms,
+            Packet {
+                from,
+                to,
+                connection,
+                kind,
+            },
+        );
+    }
+
+    fn schedule(&mut self, arrival_ms: u64, packet: Packet) {
+        self.seq += 1;
+        self.in_flight.insert((arrival_ms, self.seq), packet);
+    }
+
+    fn arrive(&mut self, packet: Packet, notifications: &mut Notifications) {
+        let Packet {
+            from,
+            to,
+            connection: id,
+            kind,
+        } = packet.clone();
+        if self.link(from, to).cut {
+            self.blocked_packets += 1;
+            // What TCP sends again waits for the mending; a SYN or a reset is not sent for ever.
+            if matches!(kind, PacketKind::Data(..) | PacketKind::Fin(_)) {
+                self.link(from, to).held.push(packet);
+            }
+            return;
+        }
+        if !self.hosts.entry(to).or_default().powered {
+            if let (PacketKind::Data(side, bytes), Some(connection)) =
+                (&kind, self.connections.get_mut(&id))
+            {
+                connection.sides[*side].bytes_in_flight -= bytes.len();
+            }
+            return;
+        }
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return;
+        };
+        match kind {
+            PacketKind::Syn => {
+                let listener = self
+                    .hosts
+                    .get(&to)
+                    .and_then(|host| host.listeners.get(&connection.port));
+                match listener {
+                    Some(listener) if !listener.is_closed() => {
+                        notifications.accepted.push((listener.clone(), id));
+                        connection.sides[1].open = true;
+                        self.send_from_kernel(to, from, id, PacketKind::SynAck);
+                    }
+                    _ => self.send_from_kernel(to, from, id, PacketKind::Refused),
+                }
+            }
+            PacketKind::SynAck => {
+                connection.sides[0].open = true;
+                if let Some(caller) = connection.connecting.take() {
+                    notifications.connected.push((caller, Ok(id)));
+                }
+            }
+            PacketKind::Refused => {
+                if let Some(caller) = connection.connecting.take() {
+                    let refused = io::ErrorKind::ConnectionRefused.into();
+                    notifications.connected.push((caller, Err(refused)));
+                }
+                self.connections.remove(&id);
+            }
+            PacketKind::Data(to_side, bytes) => {
+                let side = &mut connection.sides[to_side];
+                side.bytes_in_flight -= bytes.len();
+                if side.open {
+                    side.received.extend_from_slice(&bytes);
+                    side.wake(&[READ], notifications);
+                } else {
+                    self.send_from_kernel(to, from, id, PacketKind::Reset(1 - to_side));
+                }
+            }
+            PacketKind::Fin(to_side) => {
+                let side = &mut connection.sides[to_side];
+                side.fin_received = true;
+                side.wake(&[READ, HUNG_UP], notifications);
+            }
+            PacketKind::Reset(to_side) => {
+                let side = &mut connection.sides[to_side];
+                side.reset_received = true;
+                side.wake(&[READ, WRITE, HUNG_UP, BROKEN], notifications);
+            }
+        }
+    }
+
+    /// The processes of both sides have let go and nothing is on its way: nobody will ask again.
+    fn remove_closed_connections(&mut self) {
+        self.connections.retain(|_, connection| {
+            connection.connecting.is_some()
+                || connection
+                    .sides
+                    .iter()
+                    .any(|side| side.open || side.bytes_in_flight > 0)
+        });
+    }
+}
+
+impl Net {
+    /// Nobody is there yet.
+    pub(super) fn new(seed: u64) -> Self {
+        Self(Arc::new(Mutex::new(NetState {
+            now: 0,
+            random: StdRng::seed_from_u64(seed ^ 0x6e65_7477_6f72_6b00),
+            seq: 0,
+            in_flight: BTreeMap::new(),
+            hosts: BTreeMap::new(),
+            names: BTreeMap::new(),
+            links: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            next_connection_id: 1,
+            blocked_packets: 0,
+        })))
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        self.0.lock().now
+    }
+
+    /// What cuts have held back so far.
+    pub(super) fn blocked_packets(&self) -> u64 {
+        self.0.lock().blocked_packets
+    }
+
+    /// The world's time is `now`; everything that is due by then arrives.
+    pub(super) fn advance(&self, now: u64) {
+        let mut notifications = Notifications::default();
+        {
+            let mut state = self.0.lock();
+            state.now = now;
+            while let Some(first) = state.in_flight.first_entry() {
+                if first.key().0 > now {
+                    break;
+                }
+                let packet = first.remove();
+                state.arrive(packet, &mut notifications);
+            }
+            if now.is_multiple_of(1_000) {
+                state.remove_closed_connections();
+            }
+        }
+        notifications.deliver(self);
+    }
+
+    /// A machine by that name is on.
+    pub(super) fn power_on(&self, host: HostId, name: &str) {
+        let mut state = self.0.lock();
+        let host_state = state.hosts.entry(host).or_default();
+        (host_state.powered, host_state.muted) = (true, false);
+        state.names.insert(name.to_owned(), host);
+    }
+
+    /// The process of a machine says nothing any more.
+    pub(super) fn mute(&self, host: HostId) {
+        self.0.lock().hosts.entry(host).or_default().muted = true;
+    }
+
+    /// The process of a machine is gone. With the power on its kernel resets its connections; with
+    /// the power off nobody hears of it.
+    pub(super) fn on_process_exit(&self, host: HostId, stays_powered: bool) {
+        let mut state = self.0.lock();
+        let host_state = state.hosts.entry(host).or_default();
+        host_state.listeners.clear();
+        host_state.muted = true;
+        host_state.powered = stays_powered;
+        let mut resets = Vec::new();
+        for (id, connection) in &mut state.connections {
+            for side in 0..2 {
+                if connection.sides[side].host == host && connection.sides[side].open {
+                    connection.sides[side].open = false;
+                    connection.sides[side].received.clear();
+                    resets.push((connection.sides[1 - side].host, *id, 1 - side));
+                }
+            }
+        }
+        if stays_powered {
+            for (to, id, side) in resets {
+                state.send_from_kernel(host, to, id, PacketKind::Reset(side));
+            }
+        }
+    }
+
+    /// Listens on a machine; what comes in is to be heard there.
+    pub(super) fn listen(&self, host: HostId, port: Port) -> mpsc::UnboundedReceiver<Socket> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let mut state = self.0.lock();
+        let host_state = state.hosts.entry(host).or_default();
+        host_state.listeners.insert(port, sender);
+        receiver
+    }
+
+    /// Listens no more.
+    pub(super) fn close_port(&self, host: HostId, port: Port) {
+        let mut state = self.0.lock();
+        state.hosts.entry(host).or_default().listeners.remove(&port);
+    }
+
+    /// Begins to connect to the machine called `name`. The answer may never come.
+    pub(super) fn connect(
+        &self,
+        from: HostId,
+        name: &str,
+        port: Port,
+    ) -> oneshot::Receiver<io::Result<Socket>> {
+        let (sender, receiver) = oneshot::channel();
+        let mut state = self.0.lock();
+        let Some(to) = state.names.get(name).copied() else {
+            drop(sender.send(Err(io::ErrorKind::NotFound.into())));
+            return receiver;
+        };
+        let id = state.next_connection_id;
+        state.next_connection_id += 1;
+        state.connections.insert(
+            id,
+            TcpConnection {
+                port,
+                connecting: Some(sender),
+                sides: [SocketState::new(from), SocketState::new(to)],
+            },
+        );
+        state.send_from_process(from, to, id, PacketKind::Syn);
+        receiver
+    }
+
+    /// How it is from one machine to another.
+    pub(super) fn set_quality(&self, from: HostId, to: HostId, quality: LinkQuality) {
+        self.0.lock().link(from, to).quality = quality;
+    }
+
+    /// Nothing gets from one machine to another.
+    pub(super) fn cut(&self, from: HostId, to: HostId) {
+        self.0.lock().link(from, to).cut = true;
+    }
+
+    /// What was held back comes, some time later.
+    pub(super) fn heal(&self, from: HostId, to: HostId) {
+        let mut state = self.0.lock();
+        let link = state.link(from, to);
+        link.cut = false;
+        let held = std::mem::take(&mut link.held);
+        // Each connection is sent again by its own timer.
+        let mut retransmit_at: BTreeMap<TcpConnectionId, u64> = BTreeMap::new();
+        let connections: BTreeSet<TcpConnectionId> =
+            held.iter().map(|packet| packet.connection).collect();
+        for connection in connections {
+            let wait = state.random.random_range(5..400);
+            retransmit_at.insert(connection, state.now + wait);
+        }
+        for packet in held {
+            let mut arrival_ms = retransmit_at
+                .get(&packet.connection)
+                .copied()
+                .unwrap_or(state.now);
+            if let PacketKind::Data(side, _) | PacketKind::Fin(side) = &packet.kind
+                && let Some(connection) = state.connections.get_mut(&packet.connection)
+            {
+                let side = &mut connection.sides[*side];
+                arrival_ms = arrival_ms.max(side.last_arrival_ms);
+                side.last_arrival_ms = arrival_ms;
+            }
+            state.schedule(arrival_ms, packet);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

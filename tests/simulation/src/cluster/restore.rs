@@ -1,0 +1,119 @@
+//! Clusters that begin with a given state: one restored from a backup, or one left by the previous release.
+
+use std::{io, sync::Arc};
+
+use trellis_consensus::{Member, Membership, Position, StateStore, testing::MemoryState};
+use trellis_node::membership::{Identity, memory::MemoryIdentity};
+use trellis_queue::{Change, FEATURE_LEVEL, Machine, MetaRow, Row};
+use trellis_rpc::ClusterId;
+use trellis_types::{NodeId, Timestamp};
+
+use super::{
+    host::{WALL_START_MS, address},
+    world::World,
+};
+
+impl World {
+    /// Replaces the cluster with one restored from a backup of this moment, and starts no node. Returns false if the
+    /// backup might lack something acknowledged, which the checker would report as lost.
+    pub(super) fn restore(&mut self) -> io::Result<bool> {
+        let node_count = self.clients.nodes.len();
+        let Some(leader) = self.leader() else {
+            return Ok(false);
+        };
+        let applied = self.hosts[leader]
+            .status()
+            .map_or(0, |status| status.applied);
+        let backup_is_complete = self.hosts[..node_count].iter().all(|host| {
+            host.is_ready()
+                && host
+                    .status()
+                    .is_some_and(|status| status.applied <= applied)
+        });
+        if !backup_is_complete {
+            return Ok(false);
+        }
+        let backup = self.hosts[leader].dir.state.clone();
+        for host_index in 0..node_count {
+            self.kill(host_index, true, 0);
+            self.wipe(host_index);
+        }
+        backup.log_flushed(u64::MAX);
+        backup.hold_windows(false);
+        let loaded = backup.load()?;
+        // As `trellis restore` does.
+        let mut machine = with_meta(&loaded.machine, |meta| {
+            meta.raise_level(FEATURE_LEVEL);
+            meta.skip_ids(1_000_000_000);
+            meta.pause_retention(meta.now);
+        })?;
+        machine.discard_history();
+        let dir = &mut self.hosts[0].dir;
+        dir.identity = Arc::new(MemoryIdentity::restored(dir.identity.node()));
+        let index = loaded.applied.map_or(0, |applied| applied.index) + 1;
+        self.install_state(1, index, &machine, &backup)?;
+        Ok(true)
+    }
+
+    /// Writes an empty cluster at an earlier feature level to all disks.
+    pub(super) fn install_at_level(&self, level: u32) -> io::Result<()> {
+        let machine = with_meta(&Machine::new(), |meta| {
+            meta.raise_level(level);
+            meta.now = Timestamp(WALL_START_MS.unsigned_abs());
+        })?;
+        self.install_state(self.clients.nodes.len(), 1, &machine, &MemoryState::new())
+    }
+
+    /// Makes the first `size` disks, which are empty, a new cluster with this state.
+    fn install_state(
+        &self,
+        node_count: usize,
+        index: u64,
+        machine: &Machine,
+        bodies: &MemoryState,
+    ) -> io::Result<()> {
+        let hosts = &self.hosts[..node_count];
+        // An empty log has no vote, so the state must precede every term.
+        let position = Position {
+            term: 0,
+            leader: NodeId(0),
+            index,
+        };
+        let members = hosts.iter().map(|host| Member {
+            id: host.dir.identity.node(),
+            name: host.name.clone(),
+            address: address(&host.name),
+        });
+        let membership = Membership {
+            position: Some(position),
+            voters: vec![members.clone().map(|member| member.id).collect()],
+            members: members.map(|member| (member.id, member)).collect(),
+        };
+        for host in hosts {
+            let mut changes = Vec::new();
+            for row in machine.rows() {
+                if let Row::Job(job) = &row {
+                    let body = bodies.bodies().pin_body(job.id, job.body_bytes).read()?;
+                    changes.push(Change::Body { job: job.id, body });
+                }
+                changes.push(Change::Row(row.key()));
+            }
+            let dir = &host.dir;
+            dir.identity.bind(ClusterId(index.into()))?;
+            dir.state.log_flushed(index);
+            dir.state
+                .record(position, Some(&membership), machine, changes)?;
+        }
+        Ok(())
+    }
+}
+
+fn with_meta(machine: &Machine, change: impl Fn(&mut MetaRow)) -> io::Result<Machine> {
+    let rows = machine.rows().map(|mut row| {
+        if let Row::Meta(meta) = &mut row {
+            change(meta);
+        }
+        row
+    });
+    Machine::load(rows).map_err(io::Error::other)
+}

@@ -1,0 +1,405 @@
+use std::{
+    collections::BTreeMap,
+    fmt,
+    fs::File,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use trellis_checker::{
+    Verdict, check,
+    history::{self, Header, Record, Requirements, TimeBounds, VERSION, managed::ManagedLoad},
+    workload::Profile,
+};
+use trellis_queue::{FEATURE_LEVEL, LEVEL_4};
+use trellis_testkit::recording::{
+    self,
+    managed::{COMPLETION_TIMEOUT, Load},
+};
+
+use super::{clients::client_context, duplication, nemesis::Nemesis, net::Net, world::World};
+
+/// How long all nodes may take to form a cluster, in milliseconds.
+const BOOTSTRAP_TIMEOUT_MS: u64 = 30_000;
+
+/// How long everything may take to be well again when the faults are over, in milliseconds: a lost
+/// disk is replaced within it.
+const RECOVERY_TIMEOUT_MS: u64 = 60_000;
+
+/// How long a client may take to hear its last answer, in milliseconds.
+const LAST_REPLIES_TIMEOUT_MS: u64 = 20_000;
+
+/// How long everything may take to be delivered and deleted.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a silent node keeps its sessions: short, so that leases run out in every run.
+const NODE_LEASE: Duration = Duration::from_secs(4);
+
+/// So many times as long as planned faults may go on until enough was acknowledged.
+const FAULT_PHASE_FACTOR_MAX: u64 = 3;
+
+/// How long managed load continues after the faults in some seeds, in milliseconds. Timeouts and crashes must count again then.
+const HEALTHY_PHASE_MS: u64 = 20_000;
+
+/// What a run is to be.
+#[derive(Clone, Debug)]
+pub struct RunConfig {
+    /// Everything follows from it.
+    pub seed: u64,
+    /// How long faults are injected, in simulated seconds.
+    pub seconds: u64,
+    /// What was built.
+    pub commit: String,
+}
+
+/// How a run ended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Outcome {
+    /// What replays it.
+    pub seed: u64,
+    /// What happened that never may, the checker's findings aside.
+    pub wrong: Vec<String>,
+    /// The checker's verdict, if the run came so far.
+    pub verdict: Option<Verdict>,
+    /// Simulated milliseconds.
+    pub simulated_ms: u64,
+    /// Nodes.
+    pub nodes: usize,
+    /// How often each fault, by its number, took effect.
+    pub faults: BTreeMap<u32, u64>,
+    /// Webhooks that were sent together with another one.
+    pub batched_webhooks: u64,
+}
+
+impl Outcome {
+    /// Nothing was broken, and the run proves something.
+    pub fn passed(&self) -> bool {
+        self.wrong.is_empty() && self.verdict.as_ref().is_some_and(Verdict::passed)
+    }
+
+    /// Nothing was broken, but the run proves nothing either.
+    pub fn is_inconclusive(&self) -> bool {
+        let has_findings = |verdict: &Verdict| !verdict.findings.is_empty();
+        self.wrong.is_empty() && !self.verdict.as_ref().is_some_and(has_findings) && !self.passed()
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for violation in &self.wrong {
+            writeln!(f, "BROKEN {violation}")?;
+        }
+        match &self.verdict {
+            Some(verdict) => write!(f, "{verdict}"),
+            None => writeln!(f, "the history was not completed"),
+        }
+    }
+}
+
+/// Plays one seed; the history goes to `file`.
+///
+/// Once for a process: what a failed disk does to a process is said once for it, and chance is the
+/// same again only in a new one.
+///
+/// # Errors
+///
+/// The history can't be written or read, in words.
+pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, String> {
+    let describe_error = |error: std::io::Error| format!("{}: {error}", history_path.display());
+    trellis_consensus::run_blocking_inline();
+    let seed = config.seed;
+    let node_count = if seed.is_multiple_of(6) { 5 } else { 3 };
+    let profile = workload_profile(seed)?;
+    let header = Header {
+        version: VERSION,
+        instrument: "sim".to_owned(),
+        seed,
+        commit: config.commit.clone(),
+        profile: profile.name.clone(),
+        bounds: TimeBounds {
+            lease_ms: u64::try_from(NODE_LEASE.as_millis()).unwrap_or(u64::MAX),
+            // Where all start together their wall clocks count, and those are told late.
+            early_ms: 400,
+            // Faults leave no majority for longer than an election, and what was proposed before is
+            // carried out behind them with the time of then.
+            late_ms: 30_000,
+            ..TimeBounds::default()
+        },
+        demands: Requirements {
+            acknowledged: acknowledged_min(config),
+            faults: (config.seconds / 10).max(1),
+            finals: node_count as u64,
+        },
+        local_reads: false,
+        groups: Vec::new(),
+        errands: None,
+        // Only without managed load may clients of plain tubes guess ids that nobody was told.
+        managed: (seed % 11 != 10).then_some(ManagedLoad {
+            concurrency: 6,
+            all_faults_known: true,
+        }),
+    };
+    // Level 1 has no managed queues.
+    let earlier_level = (2..FEATURE_LEVEL)
+        .nth((seed / 5 % u64::from(FEATURE_LEVEL - 2)) as usize)
+        .filter(|_| seed % 5 == 4);
+    let load = Load::new(&header, node_count, earlier_level.unwrap_or(FEATURE_LEVEL));
+    let out = File::create(history_path).map_err(describe_error)?;
+    let net = Net::new(seed);
+    let clients = client_context(node_count, &net, profile, Box::new(out), header);
+    let mut world = World::new(seed, net, clients.clone(), NODE_LEASE)?;
+    if let Some(level) = earlier_level {
+        world.install_at_level(level).map_err(describe_error)?;
+    }
+    let mut nemesis = None;
+    let complete = run_phases(config, &mut world, &load, &mut nemesis);
+    clients.recorder.finish().map_err(describe_error)?;
+    let verdict = match complete {
+        true => {
+            let records = history::read_file(history_path).map_err(describe_error)?;
+            Some(check(records).map_err(|error| error.to_string())?)
+        }
+        false => None,
+    };
+    Ok(Outcome {
+        seed,
+        wrong: std::mem::take(&mut world.violations),
+        verdict,
+        simulated_ms: world.now,
+        nodes: world.hosts.len(),
+        faults: nemesis
+            .map(|nemesis| nemesis.fault_counts)
+            .unwrap_or_default(),
+        batched_webhooks: clients.environment.receivers.batched(),
+    })
+}
+
+/// Operations that must be acknowledged in a run.
+fn acknowledged_min(config: &RunConfig) -> u64 {
+    (config.seconds * 10).max(1)
+}
+
+fn workload_profile(seed: u64) -> Result<Profile, String> {
+    let name = match seed % 8 {
+        0 => "timers",
+        1 => "busy",
+        2 => "bodies",
+        _ => "mixed",
+    };
+    let named = Profile::named(name).map_err(|error| error.to_string())?;
+    Ok(Profile {
+        clients: named.clients.min(12),
+        body_bytes: named.body_bytes.min(20_000),
+        think_time_ms: named.think_time_ms.max(120),
+        ..named
+    })
+}
+
+/// Forming, faults, recovery, draining, reading. Whether it came to its end.
+fn run_phases(
+    config: &RunConfig,
+    world: &mut World,
+    load: &Arc<Load>,
+    nemesis: &mut Option<Nemesis>,
+) -> bool {
+    for index in 0..world.hosts.len() {
+        world.start(index);
+    }
+    if !world.run_until(BOOTSTRAP_TIMEOUT_MS, all_ready) {
+        return abort_run(world, "no cluster has formed");
+    }
+
+    let clients = world.clients.clone();
+    let running_clients = Arc::new(AtomicU32::new(clients.workload.clients()));
+    for client in 0..clients.workload.clients() {
+        let (client_task, running_clients) = (
+            recording::run_client(clients.clone(), client),
+            running_clients.clone(),
+        );
+        world.spawn_client(async move {
+            client_task.await;
+            running_clients.fetch_sub(1, Ordering::Relaxed);
+        });
+    }
+    for node in 0..clients.nodes.len() {
+        world.spawn_client(recording::keep_tubes_alive(clients.clone(), node));
+    }
+    let scenarios = world.spawn_client(load.clone().run(clients.clone()));
+    duplication::set_duplication_rate(
+        config.seed,
+        if config.seed.is_multiple_of(2) { 10 } else { 0 },
+    );
+    let injector = nemesis.insert(Nemesis::new(config.seed, world.now));
+    let start = world.now;
+    let end = start + config.seconds * 1_000;
+    // Faults that leave no majority for most of the time prove nothing: then they go on for longer.
+    let end_max = start + config.seconds * 1_000 * FAULT_PHASE_FACTOR_MAX;
+    let too_few_replies =
+        || clients.reply_count.load(Ordering::Relaxed) < 2 * acknowledged_min(config);
+    while (world.now < end || (world.now < end_max && too_few_replies()))
+        && world.violations.is_empty()
+    {
+        injector.tick(world);
+        if world.now.is_multiple_of(1_000) && world.now > start.midpoint(end) {
+            finish_upgrade(world, load);
+        }
+        report_dead_letter_incidents(world);
+        world.tick();
+    }
+    injector.heal_all(world);
+    let extra_host = injector.extra_host();
+    duplication::set_duplication_rate(config.seed, 0);
+    if !world.run_until(RECOVERY_TIMEOUT_MS, |world| {
+        (0..world.clients.nodes.len()).all(|index| world.hosts[index].is_ready())
+            && all_are_voters(world, extra_host)
+    }) {
+        return abort_run(world, "not everybody is well again");
+    }
+
+    clients.stopped.store(true, Ordering::Relaxed);
+    if config.seed % 4 == 3 {
+        world.run_until(HEALTHY_PHASE_MS, |world| {
+            report_dead_letter_incidents(world);
+            scenarios.is_finished()
+        });
+    }
+    load.stop();
+    if !world.run_until(LAST_REPLIES_TIMEOUT_MS, |_| {
+        running_clients.load(Ordering::Relaxed) == 0
+    }) {
+        return abort_run(world, "a client hears no last answer");
+    }
+    let drained = Arc::new(Mutex::new(None));
+    let slot = drained.clone();
+    let drain_clients = clients.clone();
+    world.spawn_client(async move {
+        let remaining = recording::drain(drain_clients, DRAIN_TIMEOUT).await;
+        *slot.lock() = Some(remaining);
+    });
+    let timeout_ms = u64::try_from(DRAIN_TIMEOUT.as_millis()).unwrap_or(u64::MAX) * 2;
+    world.run_until(timeout_ms, |_| drained.lock().is_some());
+    if drained.lock().is_none() {
+        return abort_run(world, "draining does not end");
+    }
+    // The checker reports scenarios that do not complete.
+    world.run_until(COMPLETION_TIMEOUT.as_secs() * 1_000, |_| {
+        scenarios.is_finished()
+    });
+    scenarios.abort();
+    if !world.run_until(10_000, all_converged) {
+        return abort_run(world, "not all nodes come to the same state");
+    }
+    record_final_states(world)
+}
+
+/// Reports incidents of the dead-letter queues, as their slow readers would cause them. The history has no record of
+/// these, so the checker still demands that the timeouts of all other queues count.
+fn report_dead_letter_incidents(world: &World) {
+    if !world.now.is_multiple_of(500) {
+        return;
+    }
+    let host = &world.hosts[(world.now / 500) as usize % world.hosts.len()];
+    host.spawn(|node| async move {
+        let queue = node.data_plane().with_machine(|machine| {
+            let mut names = machine.queues().map(|(name, _)| name.clone());
+            // Below level 4 the leader records the fault for all queues.
+            names
+                .find(|name| machine.feature_level() >= LEVEL_4 && name.as_str().ends_with(".dead"))
+        });
+        if let Some(queue) = queue.flatten() {
+            node.data_plane().report_queue_incident(&queue);
+        }
+    });
+}
+
+/// Asks for the newest feature level, unless the cluster has reached it.
+fn finish_upgrade(world: &World, load: &Load) {
+    let Some(leader) = world.leader().map(|leader| &world.hosts[leader]) else {
+        return;
+    };
+    match leader.status().map(|status| status.feature_level) {
+        Some(FEATURE_LEVEL) => load.raise_level(FEATURE_LEVEL),
+        _ => leader.spawn(|node| async move { drop(node.cluster().finish_upgrade().await) }),
+    }
+}
+
+/// What every node holds, over its own door.
+fn record_final_states(world: &mut World) -> bool {
+    let clients = world.clients.clone();
+    for node in 0..clients.nodes.len() {
+        let result = Arc::new(Mutex::new(None));
+        let (slot, task_clients) = (result.clone(), clients.clone());
+        world.spawn_client(async move {
+            let timeout = Duration::from_secs(20);
+            let state = recording::final_state(&task_clients, node, timeout).await;
+            *slot.lock() = Some(state);
+        });
+        world.run_until(120_000, |_| result.lock().is_some());
+        let state = result.lock().take();
+        match state {
+            Some(Ok(state)) => clients.recorder.write(&Record::Final(state)),
+            Some(Err(message)) => return abort_run(world, &message),
+            None => return abort_run(world, "reading the final state does not end"),
+        }
+    }
+    true
+}
+
+fn all_ready(world: &mut World) -> bool {
+    (0..world.clients.nodes.len()).all(|index| world.hosts[index].is_ready())
+}
+
+/// Every node votes, and nobody else but the guest is a member.
+fn all_are_voters(world: &World, extra_host: Option<usize>) -> bool {
+    let Some(status) = world
+        .leader()
+        .and_then(|leader| world.hosts[leader].status())
+    else {
+        return false;
+    };
+    let is_extra_node =
+        |name: &str| extra_host.is_some_and(|extra_host| world.hosts[extra_host].name == name);
+    let others = status
+        .members
+        .iter()
+        .filter(|member| !is_extra_node(&member.name));
+    let voters: Vec<&String> = others
+        .filter(|member| member.voter)
+        .map(|member| &member.name)
+        .collect();
+    let members = status
+        .members
+        .iter()
+        .filter(|member| !is_extra_node(&member.name));
+    voters.len() == world.clients.nodes.len()
+        && members.count() == voters.len()
+        && world
+            .clients
+            .nodes
+            .iter()
+            .all(|name| voters.contains(&name))
+}
+
+/// All nodes have applied as much and hold equal states.
+fn all_converged(world: &mut World) -> bool {
+    let states: Vec<_> = (0..world.clients.nodes.len())
+        .filter_map(|index| world.hosts[index].status())
+        .map(|status| (status.applied, status.digest.map(|digest| digest.value)))
+        .collect();
+    states.len() == world.clients.nodes.len()
+        && states
+            .iter()
+            .all(|state| state.1.is_some() && *state == states[0])
+}
+
+fn abort_run(world: &mut World, reason: &str) -> bool {
+    let message = format!("{reason}\n{}", world.describe_nodes());
+    world.violations.push(message);
+    false
+}

@@ -1,0 +1,251 @@
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fs::OpenOptions,
+    io::{self, Write},
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::Mutex,
+    thread,
+    time::{Duration, Instant},
+};
+
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+use super::Outcome;
+
+/// The CPU time after which a seed counts as looping. Elapsed time would also count waiting for a busy machine.
+const SEED_CPU_MAX: Duration = Duration::from_secs(300);
+
+/// The elapsed time after which a seed counts as blocked.
+const SEED_ELAPSED_MAX: Duration = Duration::from_secs(30 * 60);
+
+/// After so many sound seeds a line says that it goes on.
+const PROGRESS_INTERVAL: u64 = 25;
+
+/// Many seeds, each in a process of its own.
+#[derive(Clone, Debug)]
+pub struct SeedSeries {
+    /// Which.
+    pub seeds: RangeInclusive<u64>,
+    /// How many at the same time.
+    pub jobs: usize,
+    /// Simulated seconds of faults in each.
+    pub seconds: u64,
+    /// Where histories of failures are kept.
+    pub history_dir: PathBuf,
+    /// What was built.
+    pub commit: String,
+    /// Where a line is added for each seed, as `make fault-report` reads it.
+    pub results: Option<PathBuf>,
+    /// A bug to plant.
+    pub bug: Option<String>,
+    /// Whether to go on after a failure.
+    pub keep_going: bool,
+}
+
+/// What came of them.
+#[derive(Debug, Default)]
+struct Totals {
+    passed: u64,
+    inconclusive: Vec<u64>,
+    failed: Vec<u64>,
+    acknowledged: u64,
+    unknown: u64,
+    simulated_ms: u64,
+    node_ms: u64,
+    faults: BTreeMap<u32, u64>,
+}
+
+/// Plays a series, says what comes of each seed, and whether all were sound.
+pub fn run_series(series: &SeedSeries) -> bool {
+    let start = Instant::now();
+    let remaining = Mutex::new(VecDeque::from_iter(series.seeds.clone()));
+    let totals = Mutex::new(Totals::default());
+    thread::scope(|scope| {
+        for _ in 0..series.jobs.max(1) {
+            scope.spawn(|| {
+                loop {
+                    let next = remaining
+                        .lock()
+                        .ok()
+                        .and_then(|mut remaining| remaining.pop_front());
+                    let Some(seed) = next else { return };
+                    let passed = run_and_record(series, seed, &totals, start);
+                    if !passed
+                        && !series.keep_going
+                        && let Ok(mut remaining) = remaining.lock()
+                    {
+                        remaining.clear();
+                    }
+                }
+            });
+        }
+    });
+    let Ok(totals) = totals.into_inner() else {
+        return false;
+    };
+    print_totals(&totals, start.elapsed());
+    totals.failed.is_empty() && totals.inconclusive.is_empty()
+}
+
+fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start: Instant) -> bool {
+    let label = format!("seed {seed} after {:.1} s", start.elapsed().as_secs_f64());
+    let (outcome, output) = match run_in_child(series, seed) {
+        Ok(result) => result,
+        Err(message) => {
+            println!("{label}: {message}");
+            if let Ok(mut totals) = totals.lock() {
+                totals.failed.push(seed);
+            }
+            return false;
+        }
+    };
+    let Ok(mut totals) = totals.lock() else {
+        return false;
+    };
+    if let Some(verdict) = &outcome.verdict {
+        totals.acknowledged += verdict.coverage.acknowledged;
+        totals.unknown += verdict.coverage.unknown;
+    }
+    totals.simulated_ms += outcome.simulated_ms;
+    totals.node_ms += outcome.simulated_ms * outcome.nodes as u64;
+    for (fault, times) in &outcome.faults {
+        *totals.faults.entry(*fault).or_default() += times;
+    }
+    if let Some(file) = &series.results
+        && let Err(error) = append_result(series, file, &outcome)
+    {
+        println!("{}: {error}", file.display());
+    }
+    if outcome.passed() {
+        totals.passed += 1;
+        if totals.passed.is_multiple_of(PROGRESS_INTERVAL) {
+            println!("{} sound, {label}", totals.passed);
+        }
+        return true;
+    }
+    println!("{output}");
+    if outcome.is_inconclusive() {
+        println!("{label}: REJECTED");
+        totals.inconclusive.push(seed);
+    } else {
+        println!("{label}: BROKEN");
+        totals.failed.push(seed);
+    }
+    false
+}
+
+/// One line for the report.
+fn append_result(series: &SeedSeries, file: &Path, outcome: &Outcome) -> io::Result<()> {
+    let coverage = outcome.verdict.as_ref().map(|verdict| &verdict.coverage);
+    let line = serde_json::json!({
+        "instrument": "sim",
+        "seed": outcome.seed,
+        "commit": series.commit,
+        "acknowledged": coverage.map_or(0, |coverage| coverage.acknowledged),
+        "unknown": coverage.map_or(0, |coverage| coverage.unknown),
+        "managed": coverage.map(|coverage| coverage.managed.clone()).unwrap_or_default(),
+        "faults": outcome.faults,
+        "batched_webhooks": outcome.batched_webhooks,
+        "sound": outcome.passed(),
+        "rejected": outcome.is_inconclusive(),
+        "why": if outcome.passed() { String::new() } else { outcome.to_string() },
+    });
+    let mut out = OpenOptions::new().create(true).append(true).open(file)?;
+    writeln!(out, "{line}")
+}
+
+/// One seed in a process of its own: its outcome, and what it said.
+fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), String> {
+    let describe_error = |error: std::io::Error| error.to_string();
+    let program = std::env::current_exe().map_err(describe_error)?;
+    let outcome_file = series.history_dir.join(format!("seed-{seed}.json"));
+    let mut child = Command::new(program)
+        .args(["whole", "--seed", &seed.to_string()])
+        .args(["--seconds", &series.seconds.to_string()])
+        .args(["--commit", &series.commit])
+        .arg("--histories")
+        .arg(&series.history_dir)
+        .arg("--outcome")
+        .arg(&outcome_file)
+        .envs(series.bug.iter().map(|bug| ("SEEDED_BUG", bug)))
+        .env("TRELLIS_SIM_CHANCE", seed.to_string())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::inherit())
+        .spawn()
+        .map_err(describe_error)?;
+    let cpu = Some(SEED_CPU_MAX.as_secs());
+    let limit = Rlimit {
+        current: cpu,
+        maximum: cpu,
+    };
+    prlimit(Some(Pid::from_child(&child)), Resource::Cpu, limit)
+        .map_err(|errno| describe_error(errno.into()))?;
+    let deadline = Instant::now() + SEED_ELAPSED_MAX;
+    let mut stdout = child.stdout.take();
+    let reader = thread::spawn(move || {
+        let mut output = String::new();
+        if let Some(stdout) = &mut stdout {
+            // What is not text is not ours.
+            let _ = std::io::Read::read_to_string(stdout, &mut output);
+        }
+        output
+    });
+    loop {
+        match child.try_wait().map_err(describe_error)? {
+            Some(status) if status.code().is_none() => {
+                let seconds = SEED_CPU_MAX.as_secs();
+                return Err(format!(
+                    "it was killed ({status}); its CPU time is limited to {seconds} s"
+                ));
+            }
+            Some(_) => break,
+            None if Instant::now() > deadline => {
+                child.kill().map_err(describe_error)?;
+                child.wait().map_err(describe_error)?;
+                return Err(format!(
+                    "it hangs; {} s is the bound",
+                    SEED_ELAPSED_MAX.as_secs()
+                ));
+            }
+            None => thread::sleep(Duration::from_millis(20)),
+        }
+    }
+    let output = reader.join().unwrap_or_default();
+    let outcome = std::fs::read(&outcome_file)
+        .map_err(describe_error)
+        .and_then(|outcome| serde_json::from_slice(&outcome).map_err(|error| error.to_string()));
+    // It is in what is printed.
+    let _ = std::fs::remove_file(&outcome_file);
+    match outcome {
+        Ok(outcome) => Ok((outcome, output)),
+        Err(reason) => Err(format!("it told no outcome ({reason})\n{output}")),
+    }
+}
+
+fn print_totals(totals: &Totals, elapsed: Duration) {
+    println!(
+        "{} sound, {} rejected {:?}, {} broken {:?}; {} operations acknowledged, {} unknown",
+        totals.passed,
+        totals.inconclusive.len(),
+        totals.inconclusive,
+        totals.failed.len(),
+        totals.failed,
+        totals.acknowledged,
+        totals.unknown,
+    );
+    let real_seconds = elapsed.as_secs_f64();
+    println!(
+        "{:.0} simulated seconds in {real_seconds:.0} s: {:.1} cluster seconds, {:.1} node seconds a second",
+        totals.simulated_ms as f64 / 1e3,
+        totals.simulated_ms as f64 / 1e3 / real_seconds,
+        totals.node_ms as f64 / 1e3 / real_seconds,
+    );
+    let faults: Vec<_> = totals
+        .faults
+        .iter()
+        .map(|(fault, times)| format!("{fault}: {times}"))
+        .collect();
+    println!("faults by number: {}", faults.join(", "));
+}

@@ -1,0 +1,368 @@
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
+    time::Duration,
+};
+
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use tokio::{
+    runtime::{Builder, Runtime},
+    task::JoinHandle,
+    time::Instant,
+};
+use trellis_checker::history::{FaultStage, NodeEvent, Record};
+use trellis_types::Timestamp;
+
+use super::{
+    clients::ClientContext,
+    host::{self, DataDir, Host},
+    net::{CLIENT_HOST, HostId, Net},
+};
+
+/// How often the mirrors' windows are written, in milliseconds.
+const WINDOW_INTERVAL_MS: u64 = 200;
+
+/// How often it is noted where each node stands, in milliseconds.
+const SAMPLE_INTERVAL_MS: u64 = 500;
+
+/// All machines, and the time that they live in. One step is a millisecond; in it every machine
+/// carries out what it has to do, one after the other, on one thread.
+pub(super) struct World {
+    pub(super) net: Net,
+    pub(super) hosts: Vec<Host>,
+    pub(super) clients: Arc<ClientContext>,
+    pub(super) now: u64,
+    /// What happened that never may.
+    pub(super) violations: Vec<String>,
+    /// Machines whose process is expected to stop by itself.
+    pub(super) may_stop: BTreeSet<HostId>,
+    pub(super) random: StdRng,
+    client_runtime: Runtime,
+    client_clock_start: Instant,
+    last_node_number: u64,
+    node_lease: Duration,
+}
+
+/// Words that never stand in the reason why a process stops, whatever was done to its disk.
+const FORBIDDEN_STOP_REASONS: [&str; 2] = ["panic", "internal error"];
+
+impl World {
+    pub(super) fn new(
+        seed: u64,
+        net: Net,
+        clients: Arc<ClientContext>,
+        node_lease: Duration,
+    ) -> Result<Self, String> {
+        let client_runtime = Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .map_err(|error| error.to_string())?;
+        let client_clock_start = client_runtime.block_on(async { Instant::now() });
+        net.power_on(CLIENT_HOST, "clients");
+        host::install_fail_stop_hook(&net);
+        let mut world = Self {
+            net,
+            hosts: Vec::new(),
+            clients,
+            now: 0,
+            violations: Vec::new(),
+            may_stop: BTreeSet::new(),
+            random: StdRng::seed_from_u64(seed ^ 0x776f_726c_6400),
+            client_runtime,
+            client_clock_start,
+            last_node_number: 0,
+            node_lease,
+        };
+        let names = world.clients.nodes.clone();
+        for name in &names {
+            world.add_host(name, names.clone(), Vec::new());
+        }
+        Ok(world)
+    }
+
+    /// A place for a node; nothing runs in it. Its index.
+    pub(super) fn add_host(
+        &mut self,
+        name: &str,
+        initial_members: Vec<String>,
+        join: Vec<String>,
+    ) -> usize {
+        let node_id = self.new_node_id();
+        let drift_ppm = self.random.random_range(-300..=300);
+        let wall_offset_ms = self.random.random_range(-100..=100);
+        let host_id = HostId::try_from(self.hosts.len()).unwrap_or(0) + 1;
+        self.hosts.push(Host {
+            name: name.to_owned(),
+            copy_of: None,
+            id: host_id,
+            dir: DataDir::empty(node_id),
+            initial_members,
+            join,
+            node_lease: self.node_lease,
+            jobs_max: trellis_types::limits::JOBS_MAX_DEFAULT,
+            drift_ppm,
+            wall_offset_ms: Arc::new(AtomicI64::new(wall_offset_ms)),
+            frozen: false,
+            process: None,
+        });
+        self.hosts.len() - 1
+    }
+
+    /// A further machine with a copy of the disk of `cluster`, as of now; nothing runs in it. Its index.
+    pub(super) fn add_duplicate(&mut self, original_index: usize) -> usize {
+        let name = format!("copy-{}", self.hosts.len());
+        let index = self.add_host(&name, self.clients.nodes.clone(), Vec::new());
+        let original = &self.hosts[original_index];
+        let (dir, name) = (original.dir.copy(), original.name.clone());
+        self.hosts[index].dir = dir;
+        self.hosts[index].copy_of = Some(name);
+        self.may_stop.insert(self.hosts[index].id);
+        index
+    }
+
+    fn new_node_id(&mut self) -> u64 {
+        self.last_node_number += 1;
+        0xA000 + self.last_node_number
+    }
+
+    /// The disk of a cluster without a process is replaced by an empty one.
+    pub(super) fn wipe(&mut self, index: usize) {
+        let node_id = self.new_node_id();
+        self.hosts[index].dir = DataDir::empty(node_id);
+    }
+
+    pub(super) fn start(&mut self, host: usize) {
+        let host = &mut self.hosts[host];
+        if host.process.is_some() {
+            return;
+        }
+        if let Err(message) = host.start(&self.net, self.clients.environment.receivers.transport())
+        {
+            self.violations.push(message);
+        }
+        let name = host.name.clone();
+        self.record_node_event(&name, NodeEvent::Started);
+    }
+
+    /// The process of a cluster is gone. With the power goes what was not synced, but for the first
+    /// `kept` appends.
+    pub(super) fn kill(&mut self, host: usize, stays_powered: bool, kept_appends: usize) {
+        let net = self.net.clone();
+        let host = &mut self.hosts[host];
+        if host.process.is_none() {
+            return;
+        }
+        host.kill(&net, stays_powered, kept_appends);
+        let name = host.name.clone();
+        self.record_node_event(&name, NodeEvent::Killed);
+    }
+
+    fn record_node_event(&self, node: &str, event: NodeEvent) {
+        self.clients.recorder.write(&Record::Node {
+            t: self.clients.now(),
+            node: node.to_owned(),
+            event,
+        });
+    }
+
+    /// From now on no sync of a cluster succeeds.
+    pub(super) fn fail_disk(&mut self, index: usize) {
+        self.hosts[index].dir.log.fail_syncs();
+        self.may_stop.insert(self.hosts[index].id);
+        let name = self.hosts[index].name.clone();
+        self.record_node_event(&name, NodeEvent::DiskFailed);
+    }
+
+    /// Says what is done to whom.
+    pub(super) fn record_fault(
+        &self,
+        fault: u32,
+        label: &str,
+        hosts: &[usize],
+        stage: FaultStage,
+        took_effect: bool,
+    ) {
+        self.clients.recorder.write(&Record::Nemesis {
+            t: self.clients.now(),
+            fault,
+            what: label.to_owned(),
+            nodes: hosts
+                .iter()
+                .map(|index| self.hosts[*index].name.clone())
+                .collect(),
+            stage,
+            effect: took_effect,
+        });
+    }
+
+    /// Lets something happen on the clients' machine.
+    pub(super) fn spawn_client(
+        &self,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> JoinHandle<()> {
+        self.client_runtime.spawn(task)
+    }
+
+    /// One millisecond.
+    pub(super) fn tick(&mut self) {
+        self.now += 1;
+        self.net.advance(self.now);
+        for index in 0..self.hosts.len() {
+            self.hosts[index].step(self.now);
+            self.kill_fail_stopped();
+        }
+        let until = self.client_clock_start + Duration::from_millis(self.now);
+        self.client_runtime
+            .block_on(async { tokio::time::sleep_until(until).await });
+        if self.now.is_multiple_of(WINDOW_INTERVAL_MS) {
+            for host in &self.hosts {
+                host.dir.state.hold_windows(false);
+                host.dir.state.hold_windows(true);
+            }
+        }
+        if self.now.is_multiple_of(SAMPLE_INTERVAL_MS) {
+            self.sample_nodes();
+        }
+    }
+
+    /// Until `seen`, but for `bound_ms` at most. Whether it was.
+    pub(super) fn run_until(
+        &mut self,
+        timeout_ms: u64,
+        mut condition: impl FnMut(&mut Self) -> bool,
+    ) -> bool {
+        let deadline = self.now + timeout_ms;
+        while self.now < deadline {
+            // Looking costs more than a millisecond in which nothing happens.
+            if self.now.is_multiple_of(10) && condition(self) {
+                return true;
+            }
+            self.tick();
+        }
+        condition(self)
+    }
+
+    /// A process whose disk failed is gone.
+    fn kill_fail_stopped(&mut self) {
+        for (host_id, reason) in host::take_fail_stops() {
+            let Some(index) = self.hosts.iter().position(|host| host.id == host_id) else {
+                self.violations.push(format!("a client stopped: {reason}"));
+                continue;
+            };
+            let expected = self.may_stop.contains(&host_id);
+            if !expected
+                || FORBIDDEN_STOP_REASONS
+                    .iter()
+                    .any(|forbidden| reason.contains(forbidden))
+            {
+                let name = &self.hosts[index].name;
+                self.violations.push(format!("{name} stopped: {reason}"));
+            }
+            self.kill(index, true, 0);
+        }
+    }
+
+    /// Notes where each node stands, and whether one has stopped for good.
+    fn sample_nodes(&mut self) {
+        for index in 0..self.hosts.len() {
+            let host = &self.hosts[index];
+            if let Some(error) = host.boot_error() {
+                let message = format!("{} does not start: {error}", host.name);
+                self.violations.push(message);
+                self.kill(index, true, 0);
+                continue;
+            }
+            let Some(status) = host.status().filter(|_| !host.frozen) else {
+                continue;
+            };
+            if status.doors_open && host.copy_of.is_some() {
+                let message = format!("{} lets clients in, a copy of {}", host.name, status.name);
+                self.violations.push(message);
+            }
+            if status.stage == "stopped" {
+                if !self.may_stop.contains(&host.id) {
+                    let reason = status.waits_for.unwrap_or_default();
+                    self.violations
+                        .push(format!("{} stops: {reason}", status.name));
+                }
+                self.kill(index, true, 0);
+                continue;
+            }
+            if host.copy_of.is_some() {
+                continue;
+            }
+            let is_caught_up = status.applied == status.committed && status.applied > 0;
+            let digest = status.digest;
+            self.clients.recorder.write(&Record::Sample {
+                t: self.clients.now(),
+                node: status.name,
+                applied: status.applied,
+                now: is_caught_up.then_some(Timestamp(status.time_ms)),
+                digest: digest.as_ref().map(|digest| digest.value.clone()),
+                digest_at: digest.map(|digest| digest.index),
+            });
+            if status.digest_mismatches > 0 {
+                let message = format!(
+                    "{} found a replica with another digest",
+                    self.hosts[index].name
+                );
+                self.violations.push(message);
+            }
+        }
+    }
+
+    /// The index of the cluster whose node leads, as it says itself.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let leader_term = |host: &Host| {
+            let status = host.status()?;
+            (status.role == "leader" && !host.frozen).then_some(status.term)
+        };
+        let leaders = self.hosts.iter().enumerate();
+        let terms = leaders.filter_map(|(index, host)| Some((leader_term(host)?, index)));
+        terms.max().map(|(_, index)| index)
+    }
+
+    /// Houses with a process that is not stopped, but for copies.
+    pub(super) fn running_hosts(&self) -> Vec<usize> {
+        let is_running =
+            |host: &Host| host.process.is_some() && !host.frozen && host.copy_of.is_none();
+        (0..self.hosts.len())
+            .filter(|index| is_running(&self.hosts[*index]))
+            .collect()
+    }
+
+    /// Every node's state in a line, for a person who reads a failed run.
+    pub(super) fn describe_nodes(&self) -> String {
+        let describe = |host: &Host| match host.status() {
+            Some(status) => format!(
+                "{}: {} {} of term {}, log {}, committed {}, applied {}, {}{}{}",
+                host.name,
+                status.stage,
+                status.role,
+                status.term,
+                status.last_log,
+                status.committed,
+                status.applied,
+                if status.doors_open { "open" } else { "closed" },
+                if host.frozen { ", frozen" } else { "" },
+                status
+                    .waits_for
+                    .map_or(String::new(), |reason| format!(", {reason}")),
+            ),
+            None => format!("{}: no process", host.name),
+        };
+        let lines: Vec<_> = self.hosts.iter().map(describe).collect();
+        lines.join("\n")
+    }
+
+    /// Steps a wall clock.
+    pub(super) fn step_wall_clock(&self, index: usize, ms: i64) {
+        self.hosts[index]
+            .wall_offset_ms
+            .fetch_add(ms, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,529 @@
+//! What must hold, looked at from outside: what the log did to each client's commands, and what
+//! each client was told.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use trellis_queue::{
+    Batch, BatchStatus, Command, CommandReply, CommandStatus, Entry, EntryContent, Event, JobState,
+    LeaderCommand, Machine, Outcome, Row,
+};
+use trellis_types::{IncarnationId, JobId, SessionId};
+
+use super::setup::{NO_CONNECTION, ScriptCommand, Setup, TIMEOUT_BASE, TIMEOUT_STEP};
+
+/// What became of a command: its word and the job it names.
+pub(crate) type ReplySummary = (&'static str, u64);
+
+/// What is known of the world from outside. Every word a client hears, and everything the log
+/// does, is held against it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct InvariantChecker {
+    sessions: BTreeMap<SessionId, SessionRecord>,
+    /// Origins that are over.
+    ended: BTreeSet<IncarnationId>,
+    suspended: BTreeSet<IncarnationId>,
+    /// Jobs whose put a client was told of.
+    acknowledged: BTreeSet<u64>,
+    deleted: BTreeSet<u64>,
+    /// How often a client was told that it has that job.
+    deliveries: BTreeMap<u64, u32>,
+}
+
+/// One session: what its client said and what became of it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct SessionRecord {
+    node: usize,
+    client: usize,
+    /// The next command that the log may carry out.
+    next_to_apply: usize,
+    /// The next command that the client has no answer to.
+    next_to_answer: usize,
+    outcomes: BTreeMap<usize, ReplySummary>,
+    /// Commands that wait: one, but for a moment more, when a wait ends inside the batch that the
+    /// next one begins in.
+    blocked: VecDeque<usize>,
+    /// Told that it was not done.
+    withdrawn: BTreeSet<usize>,
+    /// What the log gave and took back before the client knew: it is asked once more.
+    revoked: BTreeSet<usize>,
+    /// Replies whose job was taken over before the client had them. The node may already have been sending them.
+    taken_over: BTreeMap<usize, ReplySummary>,
+    /// The claim that found another holder, until it is submitted again or answered.
+    pending_claim: Option<usize>,
+    /// Polls that were answered without the log.
+    unlogged_polls: BTreeSet<usize>,
+    closed: bool,
+}
+
+fn summarize(reply: &CommandReply) -> ReplySummary {
+    match reply {
+        CommandReply::Inserted(job) => ("INSERTED", job.0),
+        CommandReply::Reserved { job, .. } => ("RESERVED", job.0),
+        CommandReply::DeadlineSoon => ("DEADLINE_SOON", 0),
+        CommandReply::TimedOut => ("TIMED_OUT", 0),
+        CommandReply::Deleted => ("DELETED", 0),
+        CommandReply::Released => ("RELEASED", 0),
+        CommandReply::NotFound | CommandReply::ReservedBy(_) => ("NOT_FOUND", 0),
+        CommandReply::OutOfMemory => ("OUT_OF_MEMORY", 0),
+        _ => ("another word", 0),
+    }
+}
+
+impl InvariantChecker {
+    /// A client's connection has become a session; `first` is the next command of its script.
+    pub(crate) fn on_connected(
+        &mut self,
+        session: SessionId,
+        node: usize,
+        client: usize,
+        first_index: usize,
+    ) {
+        self.sessions.insert(
+            session,
+            SessionRecord {
+                node,
+                client,
+                next_to_apply: first_index,
+                next_to_answer: first_index,
+                outcomes: BTreeMap::new(),
+                blocked: VecDeque::new(),
+                withdrawn: BTreeSet::new(),
+                revoked: BTreeSet::new(),
+                taken_over: BTreeMap::new(),
+                pending_claim: None,
+                unlogged_polls: BTreeSet::new(),
+                closed: false,
+            },
+        );
+    }
+
+    /// Holds an entry that was committed against everything known.
+    ///
+    /// # Errors
+    ///
+    /// The promise that is broken.
+    pub(crate) fn on_committed(
+        &mut self,
+        setup: &Setup,
+        entry: &Entry,
+        outcome: &Outcome,
+        timer_events: usize,
+        machine: &Machine,
+    ) -> Result<(), String> {
+        let mut batches: Vec<&Batch> = Vec::new();
+        let mut commands: &[LeaderCommand] = &[];
+        match &entry.content {
+            EntryContent::Batches(items) => batches.extend(items),
+            EntryContent::Leader(items) => commands = items,
+        }
+        // Timers fire before the entry's commands, and may still serve an origin that the entry suspends.
+        let (timers, command_events) = outcome
+            .events
+            .split_at(timer_events.min(outcome.events.len()));
+        self.check_events(setup, timers, &mut batches)?;
+        for command in commands {
+            match command {
+                LeaderCommand::SuspendIncarnation(incarnation) => {
+                    drop(self.suspended.insert(*incarnation))
+                }
+                LeaderCommand::ResumeIncarnation(incarnation) => {
+                    drop(self.suspended.remove(incarnation))
+                }
+                _ => {}
+            }
+        }
+        self.check_events(setup, command_events, &mut batches)?;
+        self.check_machine(machine)
+    }
+
+    fn check_events(
+        &mut self,
+        setup: &Setup,
+        events: &[Event],
+        batches: &mut Vec<&Batch>,
+    ) -> Result<(), String> {
+        for event in events {
+            match event {
+                Event::Batch {
+                    incarnation,
+                    seq,
+                    status,
+                } => {
+                    // Batches that are refused and carried out bear the same names; they come in
+                    // the order of the entry.
+                    let index = batches
+                        .iter()
+                        .position(|batch| (batch.incarnation, batch.seq) == (*incarnation, *seq));
+                    let Some(index) = index else { continue };
+                    let batch = batches.remove(index);
+                    if let BatchStatus::Applied(statuses) = status {
+                        self.on_batch_applied(setup, batch, statuses)?;
+                    }
+                }
+                Event::DeferredReply { session, reply } => {
+                    self.on_deferred_reply(*session, reply)?
+                }
+                Event::TakenOver { session, job }
+                    if !self.suspended.contains(&session.incarnation) =>
+                {
+                    return Err(format!(
+                        "STOLEN: job {job} was taken from {session}, which is active"
+                    ));
+                }
+                Event::Revoked { session, job } | Event::TakenOver { session, job } => {
+                    if let Some(record) = self.sessions.get_mut(session) {
+                        let index = record.on_revoked(job.0);
+                        if let (Some(index), Event::TakenOver { .. }) = (index, event) {
+                            record.taken_over.insert(index, ("RESERVED", job.0));
+                        }
+                    }
+                }
+                Event::Ended(incarnation) => {
+                    self.ended.insert(*incarnation);
+                    self.suspended.remove(incarnation);
+                    self.sessions
+                        .retain(|session, _| session.incarnation != *incarnation);
+                }
+                Event::Opened(_) | Event::Retired(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn on_batch_applied(
+        &mut self,
+        setup: &Setup,
+        batch: &Batch,
+        statuses: &[CommandStatus],
+    ) -> Result<(), String> {
+        for (item, status) in batch.items.iter().zip(statuses) {
+            if *status == CommandStatus::Skipped || item.connection == NO_CONNECTION {
+                continue;
+            }
+            let session = SessionId {
+                incarnation: batch.incarnation,
+                connection: item.connection,
+            };
+            if self.ended.contains(&batch.incarnation) {
+                return Err(format!(
+                    "ENDED: a command of {session}, which is over, took effect"
+                ));
+            }
+            let Some(record) = self.sessions.get_mut(&session) else {
+                return Err(format!("STRANGER: a command of {session} took effect"));
+            };
+            match item.command {
+                Command::CloseSession { .. } => {
+                    record.closed = true;
+                    continue;
+                }
+                Command::CancelReserve => continue,
+                _ => {}
+            }
+            let command = match &item.command {
+                Command::Claim(command) => command,
+                command => command,
+            };
+            let index = record.script_index(setup, command);
+            let Some(index) = index else {
+                return Err(format!(
+                    "DOUBLE: {session} did {:?} more often than it was said",
+                    item.command
+                ));
+            };
+            if record.closed {
+                return Err(format!(
+                    "CLOSED: #{index} of {session} took effect behind its end"
+                ));
+            }
+            record.check_order(setup, session, index)?;
+            match status {
+                CommandStatus::Reply(reply) => {
+                    let (keyword, job) = summarize(reply);
+                    let may_block = matches!(
+                        item.command,
+                        Command::Reserve { timeout, .. } if timeout.is_none_or(|timeout| timeout.0 > 0)
+                    );
+                    if keyword == "RESERVED"
+                        && may_block
+                        && self.suspended.contains(&batch.incarnation)
+                    {
+                        return Err(format!("ABSENT: job {job} went to {session}, suspended"));
+                    }
+                    if keyword == "DELETED"
+                        && let Command::Delete { job } = command
+                    {
+                        self.deleted.insert(job.0);
+                    }
+                    if matches!(reply, CommandReply::ReservedBy(_)) {
+                        record.pending_claim = Some(index);
+                    }
+                    record.outcomes.insert(index, (keyword, job));
+                }
+                CommandStatus::Blocked => record.blocked.push_back(index),
+                CommandStatus::NoReply | CommandStatus::Skipped => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn on_deferred_reply(
+        &mut self,
+        session: SessionId,
+        reply: &CommandReply,
+    ) -> Result<(), String> {
+        let summary = summarize(reply);
+        if summary.0 == "RESERVED" && self.suspended.contains(&session.incarnation) {
+            return Err(format!(
+                "ABSENT: job {} went to {session}, suspended",
+                summary.1
+            ));
+        }
+        // Its end may stand behind this in the same batch; `look` sees who holds after it.
+        if let Some(record) = self.sessions.get_mut(&session)
+            && let Some(index) = record.blocked.pop_front()
+        {
+            record.outcomes.insert(index, summary);
+        }
+        Ok(())
+    }
+
+    /// What holds of the machine after every entry.
+    fn check_machine(&self, machine: &Machine) -> Result<(), String> {
+        machine
+            .check()
+            .map_err(|message| format!("MACHINE: {message}"))?;
+        let mut jobs = BTreeSet::new();
+        for row in machine.rows() {
+            let session = match row {
+                Row::Job(row) => {
+                    jobs.insert(row.id.0);
+                    match row.state {
+                        JobState::Reserved { holder, .. } if holder != SessionId::ORPHAN => holder,
+                        _ => continue,
+                    }
+                }
+                Row::BlockedReserve(row) => row.session,
+                _ => continue,
+            };
+            let open = machine
+                .incarnation(session.incarnation.node)
+                .and_then(|view| view.open);
+            if open != Some(session.incarnation) {
+                return Err(format!("GONE: {session} of an ended origin holds or waits"));
+            }
+            if self
+                .sessions
+                .get(&session)
+                .is_none_or(|record| record.closed)
+            {
+                return Err(format!("GONE: {session} is over and holds or waits"));
+            }
+        }
+        for (job, delivered) in &self.deliveries {
+            let view = machine.job(JobId(*job), machine.now());
+            if let Some(view) = view.filter(|view| view.reserves < *delivered) {
+                return Err(format!(
+                    "UNCOUNTED: job {job} was reserved {} times, and {delivered} clients were told",
+                    view.reserves
+                ));
+            }
+        }
+        for job in &self.acknowledged {
+            if !jobs.contains(job) && !self.deleted.contains(job) {
+                return Err(format!("LOST: job {job} was acknowledged"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A client has heard an answer. `half` says that it has shut its sending side, `unknown` that
+    /// its connection closes with this word.
+    ///
+    /// # Errors
+    ///
+    /// The promise that is broken.
+    pub(crate) fn on_reply(
+        &mut self,
+        setup: &Setup,
+        session: SessionId,
+        reply: ReplySummary,
+        half_closed: bool,
+        outcome_unknown: bool,
+    ) -> Result<(), String> {
+        let Some(record) = self.sessions.get_mut(&session) else {
+            return Ok(());
+        };
+        let index = record.next_to_answer;
+        record.next_to_answer += 1;
+        record.pending_claim.take_if(|claim| *claim == index);
+        let script = &setup.scripts[record.node][record.client];
+        let Some(command) = script.get(index) else {
+            return Err(format!(
+                "REPLY: {reply:?} to {session}, which said nothing more"
+            ));
+        };
+        if record.taken_over.remove(&index) == Some(reply) && record.revoked.remove(&index) {
+            record.outcomes.insert(index, reply);
+        }
+        let outcome = record.outcomes.get(&index);
+        let pending = record.next_to_apply <= index || record.revoked.contains(&index);
+        match reply.0 {
+            "INTERNAL_ERROR" | "DRAINING" => {
+                if outcome.is_none()
+                    && !outcome_unknown
+                    && record.withdrawn.insert(index)
+                    && !pending
+                {
+                    return Err(format!("WITHDRAWN: #{index} of {session} has begun"));
+                }
+                return Ok(());
+            }
+            "USING" if *command == ScriptCommand::Use => return Ok(()),
+            // A poll may be answered without the log; whoever reads checks that it is no lie.
+            "TIMED_OUT"
+                if (*command == ScriptCommand::Poll
+                    || (half_closed && *command == ScriptCommand::Reserve))
+                    && outcome.is_none()
+                    && pending =>
+            {
+                record.unlogged_polls.insert(index);
+                return Ok(());
+            }
+            // It was given a job when nobody seemed to be there any more.
+            "TIMED_OUT" if half_closed && outcome.is_some_and(|reply| reply.0 == "RESERVED") => {
+                return Ok(());
+            }
+            _ => {}
+        }
+        if outcome != Some(&reply) {
+            return Err(format!(
+                "REPLY: {session} hears {reply:?} to #{index} {command:?}, whose outcome is {outcome:?}"
+            ));
+        }
+        match reply.0 {
+            "INSERTED" => drop(self.acknowledged.insert(reply.1)),
+            "RESERVED" => *self.deliveries.entry(reply.1).or_default() += 1,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Forgets origins of a node that ended so long before its run `below` that nothing of them can
+    /// be under way.
+    pub(crate) fn forget_old_incarnations(
+        &mut self,
+        node: trellis_types::NodeId,
+        current_epoch: u64,
+    ) {
+        self.ended.retain(|incarnation| {
+            incarnation.node != node || incarnation.epoch.0 + 2 >= current_epoch
+        });
+    }
+}
+
+impl SessionRecord {
+    /// A job is not this session's any more, and what it got it for is asked once more. That its client was
+    /// not told shows in the job's count.
+    fn on_revoked(&mut self, job: u64) -> Option<usize> {
+        let is_reservation = |(_, reply): &(&usize, &ReplySummary)| **reply == ("RESERVED", job);
+        let (&index, _) = self.outcomes.iter().rev().find(is_reservation)?;
+        if self.next_to_answer > index {
+            return None;
+        }
+        self.outcomes.remove(&index);
+        self.revoked.insert(index);
+        Some(index)
+    }
+
+    /// Which of the client's commands this is.
+    fn script_index(&self, setup: &Setup, command: &Command) -> Option<usize> {
+        let script = &setup.scripts[self.node][self.client];
+        let find_next = |is_match: &dyn Fn(ScriptCommand) -> bool| {
+            let resubmitted = self
+                .pending_claim
+                .into_iter()
+                .chain(self.revoked.iter().copied());
+            resubmitted
+                .chain(self.next_to_apply..script.len())
+                .find(|candidate| {
+                    is_match(script[*candidate])
+                        && !self.unlogged_polls.contains(candidate)
+                        && !self.withdrawn.contains(candidate)
+                })
+        };
+        match command {
+            Command::Put { body, .. } => body.get(2).map(|index| usize::from(*index)),
+            Command::Reserve { timeout, .. } => {
+                let timeout = timeout.map_or(0, |timeout| timeout.0);
+                match (timeout + TIMEOUT_STEP - 1).checked_sub(TIMEOUT_BASE) {
+                    Some(index) => usize::try_from(index / TIMEOUT_STEP).ok(),
+                    None => find_next(&|scripted| {
+                        matches!(scripted, ScriptCommand::Poll | ScriptCommand::Reserve)
+                    }),
+                }
+            }
+            Command::ReserveJob { job } => {
+                find_next(&|scripted| scripted == ScriptCommand::ReserveJob(job.0))
+            }
+            Command::Delete { job } => {
+                find_next(&|scripted| scripted == ScriptCommand::Delete(job.0))
+            }
+            Command::Release { job, .. } => {
+                find_next(&|scripted| scripted == ScriptCommand::Release(job.0))
+            }
+            _ => None,
+        }
+    }
+
+    /// The log carries a command out: not twice, and none before it may be missing.
+    fn check_order(
+        &mut self,
+        setup: &Setup,
+        session: SessionId,
+        index: usize,
+    ) -> Result<(), String> {
+        let script = &setup.scripts[self.node][self.client];
+        match self.pending_claim.take() {
+            Some(claim) if claim == index => return Ok(()),
+            Some(claim) => {
+                return Err(format!(
+                    "ORDER: #{index} of {session} overtook the claim #{claim}"
+                ));
+            }
+            None => {}
+        }
+        if self.revoked.remove(&index) {
+            return Ok(());
+        }
+        if index < self.next_to_apply {
+            return Err(format!("DOUBLE: #{index} of {session} took effect twice"));
+        }
+        if self.withdrawn.contains(&index) {
+            return Err(format!("WITHDRAWN: #{index} of {session} took effect"));
+        }
+        for (earlier, item) in script
+            .iter()
+            .enumerate()
+            .take(index)
+            .skip(self.next_to_apply.max(self.next_to_answer))
+        {
+            if !item.is_logged() && *item != ScriptCommand::Poll {
+                continue;
+            }
+            // The error of an overdue command can be queued behind a withheld job. The client must then get that error.
+            let is_queued = self
+                .outcomes
+                .get(&self.next_to_answer)
+                .is_some_and(|item| item.0 == "RESERVED");
+            if setup.faults.commit_timeouts == 0 || !is_queued {
+                return Err(format!(
+                    "ORDER: #{index} of {session} took effect, #{earlier} has not"
+                ));
+            }
+            self.withdrawn.insert(earlier);
+        }
+        self.next_to_apply = index + 1;
+        Ok(())
+    }
+}

@@ -1,0 +1,458 @@
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt, io, thread,
+    time::Duration,
+};
+
+use super::{AppliesTo, Check, Event, Line, Script, SyntaxError, Template, template::Bindings};
+use crate::fixture::{EARLY_TOLERANCE, Fixture, ReadResult, ServerKind};
+
+/// How long an answer that should come soon may take. Generous: the machine may be busy.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Between two tries of `eventually`.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// How many of the last bytes heard and said a failure shows.
+const TRANSCRIPT_LINES_MAX: usize = 16;
+
+/// Where a talk went wrong.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// `file:line`
+    pub location: String,
+    /// The talk's title.
+    pub title: String,
+    /// The line as written.
+    pub line: String,
+    /// What was wrong.
+    pub message: String,
+    /// The last words before it.
+    pub transcript: Vec<String>,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} ({})", self.location, self.title)?;
+        for entry in &self.transcript {
+            writeln!(f, "      {entry}")?;
+        }
+        write!(f, "    at  {}\n    but {}", self.line, self.message)
+    }
+}
+
+/// Plays one talk to its end.
+///
+/// # Errors
+///
+/// The first line that does not go as written.
+pub(crate) fn run(
+    script: &Script,
+    server_kind: ServerKind,
+    fixture: &mut Fixture,
+) -> Result<(), Failure> {
+    let mut runner = Runner {
+        fixture,
+        clients: BTreeMap::new(),
+        bindings: Bindings::from([("t".into(), script.tube.clone())]),
+        marked_at: None,
+        transcript: VecDeque::new(),
+    };
+    let other_server = match server_kind {
+        ServerKind::Trellis => AppliesTo::Beanstalkd,
+        ServerKind::Beanstalkd => AppliesTo::Trellis,
+    };
+    let name = script.file.display();
+    if script.alone {
+        let alone = runner.wait_until_alone();
+        alone.map_err(|message| {
+            runner.failure(script, name.to_string(), "(the beginning)", message)
+        })?;
+    }
+    for line in script
+        .lines
+        .iter()
+        .filter(|line| line.applies_to != other_server)
+    {
+        let result = runner.run_line(line);
+        result.map_err(|message| {
+            runner.failure(
+                script,
+                format!("{name}:{}", line.number),
+                &line.source,
+                message,
+            )
+        })?;
+    }
+    let final_check = runner.check_no_extra_output();
+    final_check.map_err(|message| runner.failure(script, name.to_string(), "(the end)", message))
+}
+
+struct StepError(String);
+
+impl From<io::Error> for StepError {
+    fn from(error: io::Error) -> Self {
+        Self(format!("the connection failed: {error}"))
+    }
+}
+
+impl From<SyntaxError> for StepError {
+    fn from(error: SyntaxError) -> Self {
+        Self(error.0)
+    }
+}
+
+#[derive(Default)]
+struct ClientState {
+    /// Bytes that came and were not looked at yet.
+    buffer: Vec<u8>,
+    closed: bool,
+    last_sent_at: Duration,
+}
+
+struct Runner<'a> {
+    fixture: &'a mut Fixture,
+    clients: BTreeMap<String, ClientState>,
+    bindings: Bindings,
+    /// Where [`Event::FromHere`] stands, until it is used.
+    marked_at: Option<Duration>,
+    transcript: VecDeque<String>,
+}
+
+impl Runner<'_> {
+    fn run_line(&mut self, line: &Line) -> Result<(), StepError> {
+        match &line.event {
+            Event::Send { client, bytes } => {
+                let bytes = bytes.render(&self.bindings)?;
+                self.send(client, &bytes)
+            }
+            Event::Expect {
+                client,
+                line,
+                body,
+                times,
+                after,
+            } => {
+                (0..*times).try_for_each(|_| self.expect_reply(client, line, body.as_ref(), *after))
+            }
+            Event::MarkTime => {
+                self.marked_at = Some(self.fixture.now());
+                Ok(())
+            }
+            Event::ExpectSilence {
+                clients: client,
+                duration,
+            } => self.expect_silence(client, *duration),
+            Event::ExpectClose(client) => self.expect_close(client),
+            Event::Connect(client) => {
+                self.clients.remove(client);
+                self.ensure_connected(client)
+            }
+            Event::HalfClose(client) => {
+                self.ensure_connected(client)?;
+                self.log(format!("{client} half-closes"));
+                Ok(self.fixture.half_close(client)?)
+            }
+            Event::Disconnect(client) => {
+                self.clients.remove(client);
+                self.log(format!("{client} hangs up"));
+                Ok(self.fixture.close(client)?)
+            }
+            Event::Sleep(time) => {
+                thread::sleep(*time);
+                Ok(())
+            }
+            Event::CheckStats {
+                client,
+                command,
+                eventually,
+                checks,
+            } => self.query(client, command, *eventually, |yaml, bindings| {
+                checks
+                    .iter()
+                    .try_for_each(|check| check.verify(yaml, bindings))
+            }),
+            Event::CheckList {
+                client,
+                command,
+                eventually,
+                check,
+            } => self.query(client, command, *eventually, |yaml, bindings| {
+                check.verify(yaml.unwrap_or_default(), bindings)
+            }),
+            Event::Drain => Ok(self.fixture.drain()?),
+            Event::Restart(flags) => {
+                self.clients.clear();
+                self.log("server is killed and starts again".into());
+                Ok(self.fixture.restart(flags.as_deref())?)
+            }
+            Event::Stall(time) => Ok(self.fixture.stall(*time)?),
+        }
+    }
+
+    /// Connects `who` if this is the first time that the name is mentioned.
+    fn ensure_connected(&mut self, client: &str) -> Result<(), StepError> {
+        if !self.clients.contains_key(client) {
+            self.fixture.connect(client)?;
+            self.clients.insert(client.into(), ClientState::default());
+        }
+        Ok(())
+    }
+
+    fn client_state(&mut self, client: &str) -> Result<&mut ClientState, StepError> {
+        self.clients
+            .get_mut(client)
+            .ok_or_else(|| StepError(format!("{client} is not connected")))
+    }
+
+    fn send(&mut self, client: &str, bytes: &[u8]) -> Result<(), StepError> {
+        self.ensure_connected(client)?;
+        self.log(format!("{client}> {}", quote(bytes)));
+        let now = self.fixture.now();
+        self.client_state(client)?.last_sent_at = now;
+        Ok(self.fixture.send(client, bytes)?)
+    }
+
+    fn expect_reply(
+        &mut self,
+        client: &str,
+        line: &Template,
+        body: Option<&Template>,
+        after: Option<Duration>,
+    ) -> Result<(), StepError> {
+        let timeout = after.unwrap_or_default() + REPLY_TIMEOUT;
+        let found = self.read_line(client, timeout)?;
+        let now = self.fixture.now();
+        let waited = now.saturating_sub(self.client_state(client)?.last_sent_at);
+        if !line.matches(&found, &mut self.bindings)? {
+            return Err(StepError(format!("{client} hears {}", quote(&found))));
+        }
+        if let Some(announced) = announced_body_length(&found) {
+            let mut bytes = self.read_exact(client, announced + 2, REPLY_TIMEOUT)?;
+            let crlf = bytes.split_off(announced);
+            if let Some(body) = body {
+                let expected = body.render(&self.bindings)?;
+                if bytes != expected {
+                    return Err(StepError(format!("the body is {}", quote(&bytes))));
+                }
+            }
+            if crlf != b"\r\n" {
+                return Err(StepError(format!(
+                    "behind the body stands {}",
+                    quote(&crlf)
+                )));
+            }
+        } else if body.is_some() {
+            return Err(StepError("this reply has no body".into()));
+        }
+        let Some(after) = after else { return Ok(()) };
+        let since = self
+            .marked_at
+            .take()
+            .map_or(waited, |mark| now.saturating_sub(mark));
+        let early = since + EARLY_TOLERANCE < after;
+        if early || waited > after + self.fixture.late_tolerance {
+            let (waited, after) = (waited.as_secs_f64(), after.as_secs_f64());
+            return Err(StepError(format!(
+                "it came after {waited:.3} s instead of {after:.3} s"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The next line without its CRLF.
+    fn read_line(&mut self, client: &str, timeout: Duration) -> Result<Vec<u8>, StepError> {
+        let deadline = self.fixture.now() + timeout;
+        loop {
+            let buffer = &mut self.client_state(client)?.buffer;
+            if let Some(end) = buffer.windows(2).position(|pair| pair == b"\r\n") {
+                let mut line: Vec<u8> = buffer.drain(..end + 2).collect();
+                line.truncate(end);
+                self.log(format!("{client}< {}", quote(&line)));
+                return Ok(line);
+            }
+            self.read_more(client, deadline)?;
+        }
+    }
+
+    fn read_exact(
+        &mut self,
+        client: &str,
+        length: usize,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, StepError> {
+        let deadline = self.fixture.now() + timeout;
+        while self.client_state(client)?.buffer.len() < length {
+            self.read_more(client, deadline)?;
+        }
+        Ok(self.client_state(client)?.buffer.drain(..length).collect())
+    }
+
+    /// Waits for more bytes; none until then, or the end, is wrong.
+    fn read_more(&mut self, client: &str, deadline: Duration) -> Result<(), StepError> {
+        let remaining = deadline.saturating_sub(self.fixture.now());
+        let closed = self.client_state(client)?.closed;
+        let so_far = quote(&self.client_state(client)?.buffer);
+        if closed {
+            return Err(StepError(format!("the connection ended behind {so_far}")));
+        }
+        if remaining.is_zero() {
+            return Err(StepError(format!(
+                "{client} waits in vain, so far {so_far}"
+            )));
+        }
+        match self.fixture.receive(client, remaining)? {
+            ReadResult::Bytes(bytes) => self.client_state(client)?.buffer.extend(bytes),
+            ReadResult::Closed => self.client_state(client)?.closed = true,
+            ReadResult::TimedOut => {}
+        }
+        Ok(())
+    }
+
+    fn expect_silence(&mut self, names: &[String], duration: Duration) -> Result<(), StepError> {
+        let deadline = self.fixture.now() + duration;
+        for client in names {
+            self.ensure_connected(client)?;
+            let remaining = deadline.saturating_sub(self.fixture.now());
+            if self.client_state(client)?.buffer.is_empty() {
+                match self.fixture.receive(client, remaining)? {
+                    ReadResult::Bytes(bytes) => self.client_state(client)?.buffer.extend(bytes),
+                    ReadResult::Closed => {
+                        return Err(StepError(format!("{client}'s connection ended")));
+                    }
+                    ReadResult::TimedOut => {}
+                }
+            }
+            let buffer = &self.client_state(client)?.buffer;
+            if !buffer.is_empty() {
+                return Err(StepError(format!("{client} hears {}", quote(buffer))));
+            }
+        }
+        Ok(())
+    }
+
+    fn expect_close(&mut self, client: &str) -> Result<(), StepError> {
+        let deadline = self.fixture.now() + REPLY_TIMEOUT;
+        loop {
+            let state = self.client_state(client)?;
+            if !state.buffer.is_empty() {
+                let received = quote(&state.buffer);
+                return Err(StepError(format!("{client} hears {received}")));
+            }
+            if state.closed {
+                self.log(format!("{client} ends"));
+                return Ok(());
+            }
+            self.read_more(client, deadline)?;
+        }
+    }
+
+    fn query(
+        &mut self,
+        client: &str,
+        command: &Template,
+        eventually: bool,
+        verify: impl Fn(Option<&str>, &mut Bindings) -> Result<(), String>,
+    ) -> Result<(), StepError> {
+        let mut command = command.render(&self.bindings)?;
+        command.extend_from_slice(b"\r\n");
+        let deadline = self.fixture.now() + REPLY_TIMEOUT;
+        loop {
+            self.send(client, &command)?;
+            let line = self.read_line(client, REPLY_TIMEOUT)?;
+            let yaml = match announced_body_length(&line) {
+                Some(length) => {
+                    let bytes = self.read_exact(client, length + 2, REPLY_TIMEOUT)?;
+                    Some(String::from_utf8_lossy(&bytes[..length]).into_owned())
+                }
+                None if line == b"NOT_FOUND" => None,
+                None => return Err(StepError(format!("{client} hears {}", quote(&line)))),
+            };
+            // A look that fails half-way must not leave variables behind.
+            let mut bindings = self.bindings.clone();
+            let message = match verify(yaml.as_deref(), &mut bindings) {
+                Ok(()) => {
+                    self.bindings = bindings;
+                    return Ok(());
+                }
+                Err(message) => message,
+            };
+            if !eventually || self.fixture.now() >= deadline {
+                return Err(StepError(message));
+            }
+            thread::sleep(RETRY_DELAY);
+        }
+    }
+
+    /// Answers that nobody listened to are as wrong as missing ones.
+    fn check_no_extra_output(&mut self) -> Result<(), StepError> {
+        for (client, state) in &self.clients {
+            if !state.buffer.is_empty() {
+                return Err(StepError(format!(
+                    "{client} was also told {}",
+                    quote(&state.buffer)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Connections of earlier talks may still be on their way out. The usher who waits for that
+    /// stays, so that his own going does not disturb the figures.
+    fn wait_until_alone(&mut self) -> Result<(), StepError> {
+        let checks = Check::parse_all("current-connections=1")?;
+        self.query(
+            "usher",
+            &Template::parse("stats")?,
+            true,
+            |yaml, bindings| {
+                checks
+                    .iter()
+                    .try_for_each(|check| check.verify(yaml, bindings))
+            },
+        )
+    }
+
+    fn failure(
+        &mut self,
+        script: &Script,
+        location: String,
+        line: &str,
+        StepError(message): StepError,
+    ) -> Failure {
+        Failure {
+            location,
+            title: script.title.clone(),
+            line: line.into(),
+            message,
+            transcript: self.transcript.drain(..).collect(),
+        }
+    }
+
+    fn log(&mut self, entry: String) {
+        if self.transcript.len() == TRANSCRIPT_LINES_MAX {
+            self.transcript.pop_front();
+        }
+        self.transcript.push_back(entry);
+    }
+}
+
+/// The length of the body that a reply's line announces.
+fn announced_body_length(line: &[u8]) -> Option<usize> {
+    let mut words = line.split(|byte| *byte == b' ');
+    let index = match words.next()? {
+        b"OK" => 0,
+        b"RESERVED" | b"FOUND" => 1,
+        _ => return None,
+    };
+    std::str::from_utf8(words.nth(index)?).ok()?.parse().ok()
+}
+
+fn quote(bytes: &[u8]) -> String {
+    const QUOTED_BYTES_MAX: usize = 300;
+    let text = bytes[..bytes.len().min(QUOTED_BYTES_MAX)].escape_ascii();
+    match bytes.len() {
+        0..=QUOTED_BYTES_MAX => format!("\"{text}\""),
+        length => format!("\"{text}…\" ({length} bytes)"),
+    }
+}

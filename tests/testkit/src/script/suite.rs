@@ -1,0 +1,114 @@
+use std::{
+    fmt,
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use super::{Failure, Script, run};
+use crate::fixture::Backend;
+
+/// Talks that are played at the same time: most of them only wait.
+const CONCURRENT_SCRIPTS_MAX: usize = 48;
+
+/// Servers that are started for one talk each, at the same time: starting one is work.
+const CONCURRENT_SERVERS_MAX: usize = 6;
+
+/// What became of a backend's talks.
+#[derive(Debug)]
+pub struct Report {
+    /// The backend.
+    pub backend: String,
+    /// How many went as written.
+    pub passed: usize,
+    /// Those that did not.
+    pub failures: Vec<String>,
+    /// Those that cannot be played there: title and reason.
+    pub skipped: Vec<(String, String)>,
+    /// Wall time of it all.
+    pub elapsed: Duration,
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (failed, skipped) = (self.failures.len(), self.skipped.len());
+        let elapsed = self.elapsed.as_secs_f64();
+        writeln!(
+            f,
+            "{}: {} talks as written, {failed} not, {skipped} not for this fixture, {elapsed:.1} s",
+            self.backend, self.passed
+        )?;
+        for (title, reason) in &self.skipped {
+            writeln!(f, "  skipped: {title} ({reason})")?;
+        }
+        for failure in &self.failures {
+            writeln!(f, "  {failure}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Plays all talks in a backend: those that keep to themselves side by side, then those with a
+/// server of their own, then those that must be alone, one by one.
+pub fn run_suite(backend: &Backend, scripts: &[Script]) -> Report {
+    let start = Instant::now();
+    let report = Mutex::new(Report {
+        backend: backend.name.clone(),
+        passed: 0,
+        failures: Vec::new(),
+        skipped: Vec::new(),
+        elapsed: Duration::ZERO,
+    });
+    let (fresh, shared): (Vec<_>, Vec<_>) = scripts
+        .iter()
+        .partition(|script| script.fresh_flags.is_some());
+    let (alone, concurrent): (Vec<_>, Vec<_>) = shared.into_iter().partition(|script| script.alone);
+    run_concurrently(backend, &concurrent, CONCURRENT_SCRIPTS_MAX, &report);
+    run_concurrently(backend, &fresh, CONCURRENT_SERVERS_MAX, &report);
+    run_concurrently(backend, &alone, 1, &report);
+    let mut report = report
+        .into_inner()
+        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    report.failures.sort();
+    report.skipped.sort();
+    report.elapsed = start.elapsed();
+    report
+}
+
+fn run_concurrently(
+    backend: &Backend,
+    scripts: &[&Script],
+    concurrency: usize,
+    report: &Mutex<Report>,
+) {
+    let next = AtomicUsize::new(0);
+    thread::scope(|scope| {
+        for _ in 0..concurrency.min(scripts.len()) {
+            scope.spawn(|| {
+                while let Some(script) = scripts.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    run_one(backend, script, report);
+                }
+            });
+        }
+    });
+}
+
+fn run_one(backend: &Backend, script: &Script, report: &Mutex<Report>) {
+    let outcome = backend
+        .open(script)
+        .map(|fixture| fixture.map(|mut fixture| run(script, backend.server_kind, &mut fixture)));
+    let mut report = report
+        .lock()
+        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    match outcome {
+        Ok(Ok(Ok(()))) => report.passed += 1,
+        Ok(Ok(Err(failure))) => report.failures.push(Failure::to_string(&failure)),
+        Ok(Err(reason)) => report.skipped.push((script.title.clone(), reason.into())),
+        Err(error) => report
+            .failures
+            .push(format!("{}: no fixture: {error}", script.title)),
+    }
+}

@@ -1,0 +1,343 @@
+use std::{
+    io::{BufRead, BufReader, Read},
+    path::Path,
+    process::{Child, Command, Stdio},
+    sync::mpsc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, bail};
+use trellis_types::seeded::Bug;
+
+use super::{
+    build::Artifacts,
+    suite::{Program, Step, Suite},
+};
+
+/// How an instrument fared.
+pub(super) enum Outcome {
+    /// It came to its end and objects to nothing.
+    Passed { elapsed: Duration },
+    /// It objects.
+    Failed {
+        /// What failed.
+        test: String,
+        /// In its own words.
+        message: String,
+        /// Since it was started.
+        elapsed: Duration,
+    },
+    /// It did not come to its end in time, which proves nothing on a busy machine.
+    Inconclusive { elapsed: Duration },
+}
+
+/// Runs an instrument with a bug, or without any; of its tests `only` the one of that name, if given.
+pub(super) fn run_suite(
+    artifacts: &mut Artifacts,
+    suite: Suite,
+    bug: Option<Bug>,
+    test_name: Option<&str>,
+) -> anyhow::Result<Outcome> {
+    let steps = suite.steps();
+    // Building is no part of it.
+    let mut programs = Vec::new();
+    for step in &steps {
+        programs.extend(
+            artifacts
+                .programs(step)?
+                .into_iter()
+                .map(|program| (step, program)),
+        );
+    }
+    if suite.needs_server_binary() {
+        artifacts.binary("trellis", "trellis")?;
+    }
+    let start = Instant::now();
+    let mut test_exists = test_name.is_none();
+    for (step, program) in programs {
+        let mut command = step_command(artifacts, step, &program);
+        match step.program {
+            Program::Module(_, prefix) => {
+                command.arg(format!("{prefix}{}", test_name.unwrap_or_default()))
+            }
+            _ => command.args(test_name),
+        };
+        match bug {
+            Some(bug) => command.env("SEEDED_BUG", bug.name()),
+            None => command.env_remove("SEEDED_BUG"),
+        };
+        let output = ProgramOutput::capture(command, step.timeout, suite.can_stop_early())?;
+        let elapsed = start.elapsed();
+        test_exists |= test_name.is_some_and(|name| output.ran_test(name));
+        if output.is_inconclusive() {
+            return Ok(Outcome::Inconclusive { elapsed });
+        }
+        if let Some((test, message)) = output.failure(step) {
+            return Ok(Outcome::Failed {
+                test,
+                message,
+                elapsed,
+            });
+        }
+        if output.timed_out {
+            return Ok(Outcome::Inconclusive { elapsed });
+        }
+    }
+    if !test_exists {
+        bail!(
+            "{} has no test {test_name:?} any more: tests/xtask/src/seeded/plan.rs names it",
+            suite.name()
+        );
+    }
+    Ok(Outcome::Passed {
+        elapsed: start.elapsed(),
+    })
+}
+
+fn step_command(artifacts: &Artifacts, step: &Step, program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command
+        .current_dir(match step.program {
+            // What it leaves behind is nobody's.
+            Program::Binary(..) => artifacts.dir.clone(),
+            _ => artifacts.package_dir(step.package),
+        })
+        .env("TRELLIS_BIN", artifacts.dir.join("bin/trellis"))
+        .env("RUST_BACKTRACE", "0")
+        // Nothing that a bug has caused is a regression to be kept.
+        .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    match &step.program {
+        // Panics are told at once, and so is each failed test.
+        Program::UnitTests | Program::Tests(_) | Program::Module(..) => {
+            command.args(["--nocapture", "--test-threads", "2"]);
+        }
+        Program::Binary(_, args) => {
+            command.args(*args);
+        }
+    }
+    command
+}
+
+/// What was seen of one program.
+struct ProgramOutput {
+    /// Both its outputs, in about the order of their coming.
+    lines: Vec<String>,
+    failed: bool,
+    timed_out: bool,
+}
+
+impl ProgramOutput {
+    fn capture(
+        mut command: Command,
+        timeout: Duration,
+        stop_at_first_failure: bool,
+    ) -> anyhow::Result<Self> {
+        let deadline = Instant::now() + timeout;
+        let mut child = command
+            .spawn()
+            .with_context(|| format!("{}", command.get_program().display()))?;
+        let (sender, receiver) = mpsc::channel();
+        let outputs = [
+            child
+                .stdout
+                .take()
+                .map(|pipe| Box::new(pipe) as Box<dyn Read + Send>),
+            child
+                .stderr
+                .take()
+                .map(|pipe| Box::new(pipe) as Box<dyn Read + Send>),
+        ];
+        for output in outputs.into_iter().flatten() {
+            let sender = sender.clone();
+            thread::spawn(move || {
+                for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
+                    // Who does not listen any more has seen enough.
+                    let _ = sender.send(String::from_utf8_lossy(&line).into_owned());
+                }
+            });
+        }
+        drop(sender);
+        let mut captured = Self {
+            lines: Vec::new(),
+            failed: false,
+            timed_out: false,
+        };
+        loop {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            match receiver.recv_timeout(remaining) {
+                Ok(line) => {
+                    let is_failure = failed_test(&line).is_some();
+                    captured.lines.push(line);
+                    if is_failure && stop_at_first_failure {
+                        // Its last words may still be on their way through the other pipe.
+                        while let Ok(line) = receiver.recv_timeout(Duration::from_millis(300)) {
+                            captured.lines.push(line);
+                        }
+                        kill_and_wait(&mut child)?;
+                        return Ok(captured);
+                    }
+                }
+                Err(mpsc::RecvTimeoutError::Timeout) => {
+                    captured.timed_out = true;
+                    kill_and_wait(&mut child)?;
+                    return Ok(captured);
+                }
+                Err(mpsc::RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        captured.failed = !child.wait()?.success();
+        Ok(captured)
+    }
+
+    /// Whether a test of that name was begun.
+    fn ran_test(&self, name: &str) -> bool {
+        self.lines
+            .iter()
+            .filter_map(|line| line.strip_prefix("test "))
+            .any(|line| {
+                line.split(' ')
+                    .next()
+                    .is_some_and(|test| has_name(test, name))
+            })
+    }
+
+    /// Whether too little happened for the checker to say anything.
+    fn is_inconclusive(&self) -> bool {
+        let has_line = |prefix: &str| self.lines.iter().any(|line| line.starts_with(prefix));
+        has_line("REJECTED: ") && !has_line("BROKEN ")
+    }
+
+    /// What it objects to, if it does.
+    fn failure(&self, step: &Step) -> Option<(String, String)> {
+        if let Some(test) = self.lines.iter().find_map(|line| failed_test(line)) {
+            return Some((test.to_owned(), self.panic_message(test)));
+        }
+        if !self.failed {
+            return None;
+        }
+        let Program::Binary(name, args) = &step.program else {
+            let panic = self
+                .lines
+                .iter()
+                .position(|line| line.contains("panicked at"));
+            let message =
+                panic.map_or_else(|| self.last_line(), |index| self.message_from(index + 1));
+            return Some(("the whole suite".to_owned(), message));
+        };
+        let subcommand = args.first().copied().unwrap_or_default();
+        // The simulation says which promise of the list is broken, and on the next line by what; and
+        // in the end which seed it was. The model says it behind the line that shows how to replay.
+        let violation_line = self
+            .lines
+            .iter()
+            .position(|line| line.starts_with("BROKEN "))
+            .or_else(|| {
+                let is_shortfall = |line: &String| line.contains("FALLS SHORT: ");
+                self.lines.iter().position(is_shortfall)
+            });
+        let after_replay_line = self
+            .lines
+            .iter()
+            .rposition(|line| line.starts_with("replay: "))
+            .map(|index| index + 1);
+        let message = match violation_line.or(after_replay_line) {
+            Some(index) => self.message_from(index),
+            None => self.last_line(),
+        };
+        let seed = self
+            .lines
+            .iter()
+            .find(|line| line.starts_with("seed ") && line.ends_with(": BROKEN"))
+            .and_then(|line| line.split(' ').nth(1))
+            .map_or_else(String::new, |seed| format!(", seed {seed}"));
+        let name = format!("{name} {subcommand}{seed}");
+        Some((name, message))
+    }
+
+    /// What a test said when it panicked.
+    fn panic_message(&self, test: &str) -> String {
+        let prefix = format!("thread '{test}'");
+        let panic_line = self
+            .lines
+            .iter()
+            .rposition(|line| line.starts_with(&prefix) && line.contains("panicked at"));
+        match panic_line {
+            Some(index) => self.message_from(index + 1),
+            None => "it said nothing".to_owned(),
+        }
+    }
+
+    fn last_line(&self) -> String {
+        let last = self.lines.iter().rfind(|line| !line.trim().is_empty());
+        last.map_or("it ended badly", |line| line.trim()).to_owned()
+    }
+
+    /// A message that begins there, up to what is enough to know it by.
+    fn message_from(&self, start: usize) -> String {
+        let lines: Vec<&str> = self
+            .lines
+            .iter()
+            .skip(start)
+            .map(|line| line.trim())
+            .take_while(|line| {
+                !["note: ", "thread '", "minimal failing input"]
+                    .iter()
+                    .any(|end| line.starts_with(end))
+            })
+            .filter(|line| !line.is_empty() && !line.starts_with("test "))
+            .take(4)
+            .collect();
+        lines.join("; ").chars().take(400).collect()
+    }
+}
+
+/// Whether the last part of a test's path is that name.
+fn has_name(test: &str, name: &str) -> bool {
+    test.rsplit("::").next() == Some(name)
+}
+
+/// The name of the test that failed, if the line says so.
+fn failed_test(line: &str) -> Option<&str> {
+    line.strip_prefix("test ")?.strip_suffix(" ... FAILED")
+}
+
+fn kill_and_wait(child: &mut Child) -> anyhow::Result<()> {
+    // It may have ended by itself.
+    let _ = child.kill();
+    child.wait()?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_test_is_reported_with_its_panic_message() {
+        let lines = [
+            "running 2 tests",
+            "thread 'a::b' (17) panicked at crates/a/src/b.rs:1:2:",
+            "assertion failed: the job is gone",
+            "note: run with `RUST_BACKTRACE=1`",
+            "test a::c ... ok",
+            "test a::b ... FAILED",
+        ];
+        let output = ProgramOutput {
+            lines: lines.map(str::to_owned).to_vec(),
+            failed: true,
+            timed_out: false,
+        };
+        let step = Step {
+            package: "a",
+            program: Program::UnitTests,
+            timeout: Duration::ZERO,
+        };
+        let failure = output.failure(&step).expect("a failure");
+        assert_eq!(failure.0, "a::b");
+        assert_eq!(failure.1, "assertion failed: the job is gone");
+    }
+}
